@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use ratoon_core::FEATURES;
 use ratoon_core::features::files::{self, Chunk};
@@ -36,16 +37,16 @@ pub fn add(data: &Path, store: &Path, count: u64, has_objects: bool) -> Result<(
     let url = format!("file://{}", store.display());
     let directory = files::packs_url(&store.display().to_string(), state.cluster());
     fs::create_dir_all(&directory)?;
-    let now_ms = state.time().monotonic_ms;
+    let now = state.time().monotonic;
     for first in (0..count).step_by(PACKS_PER_BATCH as usize) {
         let mut batch = Batch::default();
         for number in first..count.min(first + PACKS_PER_BATCH) {
             let chunk = Chunk::new(number.to_be_bytes().to_vec().into(), false)?;
-            let pack = Pack::new(now_ms + DEADLINE_MS + number, vec![chunk]);
+            let pack = Pack::new(now + Duration::from_millis(DEADLINE_MS + number), vec![chunk]);
             if has_objects {
                 fs::write(Path::new(&directory).join(pack.id.to_string()), pack.pieces.concat())?;
             }
-            let payload = Payload::Command(encode_entry(now_ms, &request_to_add(&pack, &url)));
+            let payload = Payload::Command(encode_entry(now, &request_to_add(&pack, &url)));
             let entry =
                 Committed { index: state.applied() + 1, term: state.applied_term(), payload };
             state.apply(&db.latest(), &mut batch, &entry)?.reply?;
@@ -56,9 +57,14 @@ pub fn add(data: &Path, store: &Path, count: u64, has_objects: bool) -> Result<(
 }
 
 fn request_to_add(pack: &Pack, store: &str) -> bytes::Bytes {
-    let deadline_ms = pack.id.deadline_ms;
+    let deadline = pack.id.deadline;
     let index = pack.pieces[0].clone();
-    let pack = Some(NewPack { deadline_ms, index, holders: Vec::new(), store: store.to_owned() });
+    let pack = Some(NewPack {
+        deadline_ms: deadline.as_millis(),
+        index,
+        holders: Vec::new(),
+        store: store.to_owned(),
+    });
     let add = AddChunks { namespace: "default".into(), pack, ..AddChunks::default() };
     encode_request(&Request::from(Command::from(FileCommand::Add(add))))
 }

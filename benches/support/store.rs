@@ -14,8 +14,9 @@ use ratoon_model::kv::Batch;
 use ratoon_model::limits::SCAN_PAGE_BYTES_MAX;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{
-    Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Keyring, Node,
-    NodeId, Payload, RegisteredClient, Release, Request, Revision, ScanOptions, SettingsChange,
+    Addresses, CloneCollection, ClusterId, ClusterTime, CollectionName, Command, Committed,
+    Keyring, Node, NodeId, Payload, RegisteredClient, Release, Request, Revision, ScanOptions,
+    SettingsChange, UnixTime,
 };
 use ratoon_storage::{Options, Shared, StateDb};
 use slog::{Discard, Logger, o};
@@ -63,7 +64,7 @@ impl Store {
                 priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
-            created_unix_ms: BEGIN_UNIX_MS,
+            created_at: UnixTime::from_millis(BEGIN_UNIX_MS),
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         }))?;
@@ -78,7 +79,10 @@ impl Store {
         let entry = Committed {
             index,
             term: self.state.applied_term(),
-            payload: Payload::Command(encode_entry(BEGIN_UNIX_MS + index, &request)),
+            payload: Payload::Command(encode_entry(
+                ClusterTime::from_millis(BEGIN_UNIX_MS + index),
+                &request,
+            )),
         };
         let latest = self.db.latest();
         let mut batch = Batch::default();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ratoon_harness::group_watchdog;
-use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MAX;
 use ratoon_model::types::Name;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -48,7 +48,7 @@ impl Workload {
     pub async fn start(cluster: &ChaosCluster, words: &[OsString]) -> Result<Option<Workload>> {
         let Some((program, arguments)) = words.split_first() else { return Ok(None) };
         let admin = Name::parse("client", "admin")?;
-        let ttl = Duration::from_millis(ACCESS_TOKEN_TTL_MS_MAX);
+        let ttl = ACCESS_TOKEN_TTL_MAX;
         let token = cluster.client().create_access_token(&admin, ttl).await?.token;
         let urls = cluster.nodes.values().map(|node| format!("http://{}", node.addresses.http));
         let urls: Vec<String> = urls.collect();

@@ -260,8 +260,8 @@ impl Settings {
             network: NetworkSettings::draw(r),
             disk: DiskSettings::draw(r),
             files: FileOptions {
-                upload_ms: *r.pick(&[5_000, 20_000]),
-                grace_ms: *r.pick(&[100, 2_000]),
+                upload_ttl: Duration::from_millis(*r.pick(&[5_000, 20_000])),
+                grace: Duration::from_millis(*r.pick(&[100, 2_000])),
                 packs: *r.clone().fork().pick(&[
                     PackSizes::default(),
                     PackSizes { page: 4, repacked_bytes: 16_000, ..PackSizes::default() },
@@ -326,7 +326,7 @@ fn draw_ranges(random: &mut Random) -> RangeOptions {
             Some(Method::Ranges),
         ]),
         snapshot_bytes_min: 0,
-        far_round_trip_ms: 4,
+        far_round_trip: Duration::from_millis(4),
         range_bytes: random.magnitude(500, 50_000),
         ..RangeOptions::default()
     }

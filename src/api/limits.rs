@@ -64,10 +64,10 @@ pub const TEMPORARY_TAGS_OF_CLIENT_MAX: usize = 500;
 pub const LOADS_OF_CLIENT_MAX: usize = 16;
 /// The longest idle timeout of a load. While a load waits for its next run of records, its
 /// collection is busy.
-pub const LOAD_IDLE_MS_MAX: u64 = 600_000;
+pub const LOAD_IDLE_MAX: Duration = Duration::from_mins(10);
 pub const LOCKS_OF_CLIENT_MAX: u64 = 10_000;
-/// Longest time to live of a lock, ms.
-pub const LOCK_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
+/// Longest time to live of a lock.
+pub const LOCK_TTL_MAX: Duration = Duration::from_hours(24);
 pub const HISTORY_MS_MAX: u64 = 10 * 365 * 24 * 3600 * 1000;
 pub const HISTORY_MS_DEFAULT: u64 = 3600 * 1000;
 /// Memory for a page of the commit history, or for a list of tags.
@@ -93,7 +93,7 @@ pub const TIMES_TRIMMED_MIN: usize = 4_000;
 /// The newest events of collections that are kept for change feeds.
 pub const EVENTS_MAX: u64 = 100_000;
 /// A replication advances its slot at its source, and so reports its progress, at this interval.
-pub const SLOT_INTERVAL_MS: u64 = 20_000;
+pub const SLOT_INTERVAL: Duration = Duration::from_secs(20);
 pub const SLOTS_OF_CLIENT_MAX: usize = 500;
 /// Default size of the changes that a slot retains for one collection: about 25 million changes of
 /// short keys.
@@ -104,7 +104,7 @@ pub const REPLICATION_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
 /// Epochs in the lineage of a mirrored collection or namespace. Each promotion adds one.
 pub const EPOCHS_MAX: usize = 10_000;
 /// An idle source sends a mirror a heartbeat after this time.
-pub const REPLICATION_HEARTBEAT_MS: u64 = 1_000;
+pub const REPLICATION_HEARTBEAT: Duration = Duration::from_secs(1);
 /// The pages of one response to another cluster. One more record may exceed it.
 pub const PAGES_BYTES_MAX: usize = 2 * MIB;
 /// Size of the pages of one response after packing, including the largest record and catalog.
@@ -128,9 +128,9 @@ pub const CLIENTS_MAX: usize = 10_000;
 pub const GRANTS_MAX: usize = 100;
 /// Unexpired, unused join tokens.
 pub const TOKENS_MAX: usize = 1_000;
-pub const TOKEN_TTL_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
+pub const TOKEN_TTL_MAX: Duration = Duration::from_hours(7 * 24);
 pub const ACCESS_TOKENS_OF_CLIENT_MAX: usize = 100;
-pub const ACCESS_TOKEN_TTL_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
+pub const ACCESS_TOKEN_TTL_MAX: Duration = Duration::from_hours(365 * 24);
 /// A disk is slow if writes to the Raft log usually take this long.
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// Expected difference between the clocks of two nodes.
@@ -178,7 +178,7 @@ pub const PACK_BYTES_MAX: usize = 16 * MIB;
 pub const PIECE_BYTES: usize = 16 * KIB;
 pub const PARTIALS_OF_OWNER_BYTES_MAX: usize = 4 * PACK_BYTES_MAX;
 /// Incomplete content is dropped if nothing is added for this time.
-pub const PARTIAL_IDLE_MS_MAX: u64 = 10 * 60 * 1000;
+pub const PARTIAL_IDLE_MAX: Duration = Duration::from_mins(10);
 /// Scrubs and repairs compare this many bytes of rows in one call.
 pub const SCRUB_RANGE_BYTES: u64 = 4 * MIB as u64;
 /// Received chunks become a pack after this time.
@@ -191,15 +191,15 @@ pub const PACK_FETCHES_MAX: usize = 32;
 pub const PACK_WRITE_BYTES_MAX: usize = BULK_CONTENT_BYTES_MAX;
 /// Lower bound of the deadline for adding a stored pack to the state. The deadline is the grace
 /// period for files, or this time if that is longer.
-pub const PACK_ADD_MS_MIN: u64 = 10_000;
+pub const PACK_ADD_MIN: Duration = Duration::from_secs(10);
 /// Interval at which an upload renews the chunks that it relies on.
-pub const UPLOAD_RENEWAL_MS: u64 = 5_000;
+pub const UPLOAD_RENEWAL: Duration = Duration::from_secs(5);
 /// An upload that was not renewed for this long is evicted in favour of one that would exceed a quota.
-pub const UPLOAD_IDLE_MS: u64 = 60_000;
+pub const UPLOAD_IDLE: Duration = Duration::from_mins(1);
 /// Memory for one upload that a node splits into chunks itself.
 pub const CUT_UPLOAD_BYTES: u64 = 20 * MIB as u64;
 /// A scheduled backup counts as late after two intervals plus this time.
-pub const BACKUP_LATE_MS: u64 = 60_000;
+pub const BACKUP_LATE: Duration = Duration::from_mins(1);
 /// Notices of takeovers that a cluster keeps for the nodes of earlier epochs.
 pub const NOTICES_MAX: usize = 16;
 
@@ -279,7 +279,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of keep-alive datagrams on an idle connection.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(750);
 /// A channel to another node counts as failed once it has had no connection for this time.
-pub const CHANNEL_DOWN_MS: u64 = 3_500;
+pub const CHANNEL_DOWN_AFTER: Duration = Duration::from_millis(3_500);
 /// Receive window of one Raft stream. Also limits how far appends run ahead.
 pub const RAFT_STREAM_WINDOW_BYTES: usize = 4 * MIB;
 /// Unacknowledged bytes on one Raft connection. Larger than the windows of appends and calls
@@ -290,7 +290,7 @@ pub const RAFT_SEND_WINDOW_BYTES: usize = 48 * MIB;
 /// message.
 pub const BULK_DATAGRAM_BYTES_MAX: u16 = 6500;
 /// Lifetime of the certificates of clients and of the API.
-pub const CERTIFICATE_LIFE_MS: u64 = 90 * 24 * 3_600_000;
+pub const CERTIFICATE_LIFE: Duration = Duration::from_hours(90 * 24);
 /// Rotations that a client may miss and still verify the nodes. rustls follows no longer chains.
 pub const CROSS_CERTIFICATES_MAX: usize = 6;
 /// Size of a file in `identity/`, or of a certificate request.
@@ -307,8 +307,8 @@ pub const PEER_CALL_BYTES_MAX: usize = 24 * MIB;
 /// Total size of the calls from peers that one node is receiving or answering.
 pub const CALLS_SERVED_BYTES_MAX: usize = 64 * MIB;
 /// Pause before the second attempt to connect to a peer; doubles up to the maximum.
-pub const RECONNECT_MS_MIN: u64 = 50;
-pub const RECONNECT_MS_MAX: u64 = 1_000;
+pub const RECONNECT_MIN: Duration = Duration::from_millis(50);
+pub const RECONNECT_MAX: Duration = Duration::from_secs(1);
 
 // Listeners for clients.
 

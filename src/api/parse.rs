@@ -101,8 +101,9 @@ fn age_ms(text: &str) -> Option<u64> {
     Some(milliseconds(age)).filter(|age_ms| *age_ms > 0)
 }
 
-pub fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+/// Converts a duration for a format. Drops a fraction of a millisecond, and saturates.
+pub const fn milliseconds(duration: Duration) -> u64 {
+    duration.as_secs().saturating_mul(1_000).saturating_add(duration.subsec_millis() as u64)
 }
 
 /// Parses `[@]REVISION`.

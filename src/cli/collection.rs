@@ -1,6 +1,7 @@
 //! `collection`: operations on whole collections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -308,7 +309,7 @@ async fn drop_one(context: &Context, arguments: DropArguments) -> Result<(), Cli
         let history_ms = collections.iter().map(|collection| collection.history_ms()).min();
         steps.push(
             UndoCommand::revert(context, profile.as_deref(), &scope, response.index)
-                .within(history_ms.unwrap_or(0)),
+                .within(Duration::from_millis(history_ms.unwrap_or(0))),
         );
     }
 

@@ -16,7 +16,6 @@ use tokio_util::io::ReaderStream;
 use super::context::Context;
 use super::failure::CliError;
 use super::location::Location;
-use super::parse::milliseconds;
 use super::waiting::Waiting;
 use ratoon_api::limits::FILE_CHUNK_BYTES;
 use ratoon_api::types::{Code, Failure, ShownDuration, causes};
@@ -265,6 +264,6 @@ fn download(context: &Context, url: String, is_checked: bool) -> Content {
 }
 
 fn silence(timeout: Duration) -> CliError {
-    let message = format!("{SERVER} has sent nothing for {}", ShownDuration(milliseconds(timeout)));
+    let message = format!("{SERVER} has sent nothing for {}", ShownDuration(timeout));
     Failure::new(Code::Unavailable, message).hint("check the server, or raise --timeout").into()
 }

@@ -84,9 +84,9 @@ pub async fn run(context: &Context, arguments: Arguments, mode: Mode) -> Result<
     let (old, new) = arguments.paths(context, mode)?;
     let Arguments { from, to, recursive, .. } = arguments;
     let client = context.client(&from)?;
-    let history_ms = undo::history_ms(&client, &to.collection).await?;
-    let source_history_ms = match mode {
-        Mode::Move => Some(undo::history_ms(&client, &from.collection).await?),
+    let history = undo::history(&client, &to.collection).await?;
+    let source_history = match mode {
+        Mode::Move => Some(undo::history(&client, &from.collection).await?),
         Mode::Copy => None,
     };
 
@@ -140,8 +140,8 @@ pub async fn run(context: &Context, arguments: Arguments, mode: Mode) -> Result<
                 keys,
             )
         };
-        steps.extend(source_history_ms.map(|ms| undo(&from, &old).within(ms)));
-        steps.push(undo(&to, &new).within(history_ms));
+        steps.extend(source_history.map(|lasts| undo(&from, &old).within(lasts)));
+        steps.push(undo(&to, &new).within(history));
     }
     undo::report(context, json!({"records": count, "replaced": replaced}), &shown, steps)
 }

@@ -108,7 +108,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
     let name = &arguments.target.collection;
     match deletion {
         Deletion::One(write) => {
-            let history_ms = undo::history_ms(&client, name).await?;
+            let history = undo::history(&client, name).await?;
             let written = client.write([write.clone()]).await?;
             if written.existed != [true] {
                 let mut error = CliError::record_not_found(name, &write.key);
@@ -128,11 +128,11 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 context,
                 document(&v1::DeleteResponse { existed: true, index }),
                 &shown,
-                [undo.within(history_ms)],
+                [undo.within(history)],
             )
         }
         Deletion::Range(range) => {
-            let history_ms = undo::history_ms(&client, name).await?;
+            let history = undo::history(&client, name).await?;
             let Some(index) = client.delete_range(&range).await? else {
                 let shown = format!("{name} has no records in that range");
                 return undo::report(context, json!({"records": 0, "index": null}), &shown, []);
@@ -144,8 +144,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 count.as_ref().filter(|count| count.is_complete).map(|count| count.records);
             let count = count.map_or("the range".to_owned(), |count| count.to_string());
             let shown = format!("deleted {count} in {name}, at index {index}");
-            let undo =
-                UndoCommand::revert(context, cluster, &name.into(), index).within(history_ms);
+            let undo = UndoCommand::revert(context, cluster, &name.into(), index).within(history);
             undo::report(context, json!({"records": records, "index": index}), &shown, [undo])
         }
     }

@@ -5,6 +5,7 @@
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write as _};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_api::types::{DeleteRange, KeyBounds, Name, Revision};
@@ -142,7 +143,7 @@ async fn deleted_range(
     range: &DeleteRange,
 ) -> Result<Vec<Loss>, CliError> {
     let client = context.client(target)?;
-    let is_final = undo::is_final(undo::history_ms(&client, &range.collection).await?);
+    let is_final = undo::is_final(undo::history(&client, &range.collection).await?);
     if !is_final && !context.global.dry_run {
         return Ok(Vec::new());
     }
@@ -163,7 +164,8 @@ async fn overwritten(
         Err(failure) if import::is_missing(&failure) => return Ok(Vec::new()),
         found => found?.collection.unwrap_or_default(),
     };
-    let is_final = undo::is_final(kept_ms(&found.settings.unwrap_or_default()));
+    let is_final =
+        undo::is_final(Duration::from_millis(kept_ms(&found.settings.unwrap_or_default())));
     if !is_final && !context.global.dry_run {
         return Ok(Vec::new());
     }
@@ -178,7 +180,7 @@ async fn overwritten(
 fn dropped(collections: &[v1::Collection], is_purged: bool) -> Vec<Loss> {
     let loss = |collection: &v1::Collection| Loss {
         what: format!("drop {}", describe::with_records(collection)),
-        is_final: is_purged || undo::is_final(collection.history_ms()),
+        is_final: is_purged || undo::is_final(Duration::from_millis(collection.history_ms())),
     };
     collections.iter().map(loss).collect()
 }

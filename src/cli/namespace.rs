@@ -220,7 +220,9 @@ async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(
     let history_ms =
         if purge { None } else { affected.iter().map(v1::Collection::history_ms).min() };
     let undo = history_ms.map(|ms| {
-        UndoCommand::revert(context, None, &(&name).into(), response.index).within(ms).by_admin()
+        UndoCommand::revert(context, None, &(&name).into(), response.index)
+            .within(Duration::from_millis(ms))
+            .by_admin()
     });
     undo::report(context, document(&response), &lines.join("\n"), undo)
 }

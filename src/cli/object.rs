@@ -8,7 +8,6 @@ use super::end::interrupted;
 use super::failure::CliError;
 use super::waiting::Waiting;
 use ratoon_api::objects::PutMode;
-use ratoon_api::parse::milliseconds;
 use ratoon_api::types::{Code, Failure, ShownDuration};
 use ratoon_stores::Upload;
 
@@ -89,7 +88,7 @@ impl Calls {
             Ok(Err(Failure { code: Code::AlreadyExists, .. })) => Err(exists(&self.url)),
             Ok(answer) => Ok(answer?),
             Err(_elapsed) => {
-                let limit = ShownDuration(milliseconds(self.timeout));
+                let limit = ShownDuration(self.timeout);
                 let message = format!("{} has not answered within {limit}", self.url);
                 let failure = Failure::new(Code::StoreFailed, message);
                 Err(failure.hint("check the store, or raise --timeout").into())

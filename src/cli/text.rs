@@ -1,6 +1,8 @@
 //! Formats values as text: bytes, sizes, times, tables. Bytes that are not UTF-8 are escaped, never
 //! replaced.
 
+use std::time::Duration;
+
 use comfy_table::{CellAlignment, Table};
 use ratoon_api::types::{ShownDuration, ShownSize, ShownTime};
 
@@ -32,7 +34,7 @@ pub fn seconds(milliseconds: u64) -> String {
 
 /// Formats a duration as flags accept it: `7d`.
 pub fn duration(milliseconds: u64) -> String {
-    ShownDuration(milliseconds).to_string()
+    ShownDuration(Duration::from_millis(milliseconds)).to_string()
 }
 
 /// Formats a time as addresses accept it: RFC 3339 in UTC.

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
+use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use ratoon_api::types::{CollectionName, Failure, Index, Scope};
+use ratoon_api::types::{CollectionName, Failure, Index, Scope, ShownDuration};
 use ratoon_api::v1::BatchResponse;
 use ratoon_client::Client;
 use serde_json::Value;
@@ -18,9 +19,9 @@ use super::failure::CliError;
 use super::text;
 
 /// A way back that closes sooner is gone before someone has read the hint, so it counts as none.
-const LASTS_MS_MIN: u64 = 60_000;
+const LASTS_MIN: Duration = Duration::from_mins(1);
 /// A deadline that is further away is not worth a mention.
-const LASTS_MS_SHOWN_MAX: u64 = 14 * 24 * 3_600_000;
+const LASTS_SHOWN_MAX: Duration = Duration::from_hours(14 * 24);
 
 /// A command that undoes a change. It can only be printed with the time for which it works.
 #[must_use]
@@ -34,7 +35,7 @@ pub struct UndoCommand {
 #[must_use]
 pub struct Undo {
     command: UndoCommand,
-    lasts_ms: u64,
+    lasts: Duration,
     needs_admin: bool,
 }
 
@@ -85,8 +86,8 @@ impl UndoCommand {
         }
     }
 
-    pub fn within(self, lasts_ms: u64) -> Undo {
-        Undo { command: self, lasts_ms, needs_admin: false }
+    pub fn within(self, lasts: Duration) -> Undo {
+        Undo { command: self, lasts, needs_admin: false }
     }
 }
 
@@ -97,12 +98,13 @@ impl Undo {
 }
 
 /// Whether a change cannot be undone, if what it replaces is kept for this long.
-pub fn is_final(kept_ms: u64) -> bool {
-    kept_ms < LASTS_MS_MIN
+pub fn is_final(kept: Duration) -> bool {
+    kept < LASTS_MIN
 }
 
-pub async fn history_ms(client: &Client, name: &CollectionName) -> Result<u64, Failure> {
-    Ok(client.describe_collection(name).await?.collection.unwrap_or_default().history_ms())
+pub async fn history(client: &Client, name: &CollectionName) -> Result<Duration, Failure> {
+    let collection = client.describe_collection(name).await?.collection.unwrap_or_default();
+    Ok(Duration::from_millis(collection.history_ms()))
 }
 
 /// Prints the result of a command, and on stderr how to undo it, or that it cannot be undone. In JSON,
@@ -113,8 +115,7 @@ pub fn report(
     text: &str,
     steps: impl IntoIterator<Item = Undo>,
 ) -> Result<(), CliError> {
-    let (lost, steps): (Vec<_>, Vec<_>) =
-        steps.into_iter().partition(|step| is_final(step.lasts_ms));
+    let (lost, steps): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| is_final(step.lasts));
     let commands = Vec::from_iter(steps.iter().map(|step| step.command.text.as_str())).join(" && ");
     document["undo"] = (!steps.is_empty()).then_some(commands.as_str()).into();
     context.output.result(document, text)?;
@@ -125,10 +126,10 @@ pub fn report(
             .note(&format!("this cannot be undone in {scope}: it keeps too little history"));
     }
 
-    let Some(lasts_ms) = steps.iter().map(|step| step.lasts_ms).min() else { return Ok(()) };
+    let Some(lasts) = steps.iter().map(|step| step.lasts).min() else { return Ok(()) };
     let mut hint = "to undo it".to_owned();
-    if lasts_ms <= LASTS_MS_SHOWN_MAX {
-        hint += &format!(" within {}", text::duration(lasts_ms));
+    if lasts <= LASTS_SHOWN_MAX {
+        hint += &format!(" within {}", ShownDuration(lasts));
     }
     if steps.iter().any(|step| step.command.discards_later_writes) {
         hint += ", and with it all later writes to the same range of keys";
@@ -155,11 +156,11 @@ pub async fn report_write(
     }
 
     // The write is done, so the command must not fail now.
-    let history_ms = history_ms(client, &target.collection).await.ok();
+    let history = history(client, &target.collection).await.ok();
     let scope = (&target.collection).into();
     let cluster = target.profile.as_deref();
     let undo = UndoCommand::restore(context, cluster, &scope, written.version - 1, Keys::One(key));
-    report(context, document, text, history_ms.map(|ms| undo.within(ms)))
+    report(context, document, text, history.map(|history| undo.within(history)))
 }
 
 fn command_line(context: &Context, arguments: String) -> String {

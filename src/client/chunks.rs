@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use ratoon_api::files::{
@@ -163,7 +164,7 @@ impl RemoteChunks {
             }
             let bytes = piece.bytes.len();
             let content =
-                partials.add(&(), piece, self.transfer.now_ms()).map_err(|_| corrupt())?;
+                partials.add(&(), piece, self.transfer.elapsed()).map_err(|_| corrupt())?;
             self.transfer.pace(wire_bytes).await;
             self.transfer.moved(bytes as u64);
             if let Some(content) = content {
@@ -242,7 +243,7 @@ impl ChunkSink for RemoteChunks {
         })
     }
 
-    fn now_ms(&self) -> u64 {
-        self.transfer.now_ms()
+    fn elapsed(&self) -> Duration {
+        self.transfer.elapsed()
     }
 }

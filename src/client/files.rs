@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use ratoon_api::files::{Chunk, ChunkWalk, File, FileReader, FileWriter, Meter, Upload};
-use ratoon_api::limits::UPLOAD_RENEWAL_MS;
+use ratoon_api::limits::UPLOAD_RENEWAL;
 use ratoon_api::types::{
     Action, Code, CollectionName, Expiry, Failure, Index, Name, Record, Revision, Write,
 };
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::call::missing;
 use super::{Client, RemoteChunks};
 
-const KEEP_ALIVE: Duration = Duration::from_millis(UPLOAD_RENEWAL_MS);
+const KEEP_ALIVE: Duration = UPLOAD_RENEWAL;
 
 /// A file that is being read, from [`Client::read_file`]. It verifies every chunk, and resumes
 /// within a chunk, at any node, if its connection breaks.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_api::proto::{Run, loaded_to, v1};
 use ratoon_api::types::{Action, CollectionName, Failure, Index, Name, Note, Retry};
 use tokio_util::task::AbortOnDropHandle;
@@ -84,7 +85,7 @@ impl Client {
             replace,
             collection: Some(collection.into()),
             note: Some(note),
-            idle_ms: u64::try_from(idle.as_millis()).unwrap_or(u64::MAX),
+            idle_ms: milliseconds(idle),
             ..v1::BeginLoadRequest::default()
         };
         let began_index = self.call(request).await?.index;

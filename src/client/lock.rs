@@ -109,7 +109,7 @@ impl Client {
         let target = Target {
             client: self.with_consistency(Consistency::Linearizable),
             name: LockName::new(collection.clone(), key.into())?,
-            ttl: LockTtl::from_ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))?,
+            ttl: LockTtl::new(ttl)?,
         };
         detached(Lock::acquire(target)).await
     }
@@ -193,7 +193,7 @@ impl Lock {
             runtime: Handle::current(),
         };
         // After slow retries, the response may describe a lock that has expired since.
-        if sent.elapsed() > Duration::from_millis(holder.target.ttl.ms()) {
+        if sent.elapsed() > holder.target.ttl.get() {
             let renewed = holder.renew(&holder.target).await;
             if unless_refused(renewed)?.is_none() {
                 return Ok(None);
@@ -247,8 +247,7 @@ impl Target {
 
 impl Holder {
     fn time_left(&self) -> Duration {
-        Duration::from_millis(self.target.ttl.held_ms())
-            .saturating_sub(self.renewed.lock().elapsed())
+        self.target.ttl.held_for().saturating_sub(self.renewed.lock().elapsed())
     }
 
     async fn renew_until_lost(&self) {
@@ -267,7 +266,7 @@ impl Holder {
         let mut hasty = self.target.clone();
         hasty.client.options.timeout = RENEWAL_TIMEOUT;
         hasty.client.options.attempt_timeout = RENEWAL_ATTEMPT;
-        let interval = Duration::from_millis(self.target.ttl.ms()) / RENEWALS_PER_TTL;
+        let interval = self.target.ttl.get() / RENEWALS_PER_TTL;
         let mut pause = interval.saturating_sub(self.renewed.lock().elapsed());
         loop {
             sleep(pause).await;
@@ -339,7 +338,7 @@ mod tests {
         let target = Target {
             client: Client::connect(&profile).unwrap(),
             name: LockName::new(users(), "cron".into()).unwrap(),
-            ttl: LockTtl::from_ms(hour.as_millis() as u64).unwrap(),
+            ttl: LockTtl::new(hour).unwrap(),
         };
         let renewed = Mutex::new(Stopwatch::start());
         let lost = CancellationToken::new();

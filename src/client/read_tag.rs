@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_api::types::{Code, CollectionName, Consistency, Failure, Name, Retry, Revision};
 use ratoon_api::v1;
 use tokio::task::JoinHandle;
@@ -107,7 +108,7 @@ impl Tag {
             collection: Some(collection.into()),
             tag: name.to_string(),
             revision: revision.into(),
-            ttl_ms: TTL.as_millis() as u64,
+            ttl_ms: milliseconds(TTL),
             ..Default::default()
         };
         client.call(request).await.map(drop)

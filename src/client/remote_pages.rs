@@ -110,7 +110,7 @@ impl PageReader {
             let (digest, read_at) =
                 *begun.get_or_insert_with(|| self.begin(&piece, stream.opened_at + waited));
             self.transfer.moved(piece.bytes.len() as u64);
-            let added = self.partials.add(&(), piece, self.transfer.now_ms());
+            let added = self.partials.add(&(), piece, self.transfer.elapsed());
             let Some(bytes) = added.map_err(|_| corrupt())? else { continue };
             self.begun.clear();
             self.partials = Partials::default();

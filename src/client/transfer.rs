@@ -93,8 +93,8 @@ impl Transfer {
         Transfer { client: client.clone(), meter, rate, began, state }
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
     }
 
     /// Counts bytes that have reached the receiver as progress.

@@ -28,8 +28,8 @@ pub fn configure_namespace(
 
     let v1::ConfigureNamespaceRequest { quota_bytes, is_protected, file_store, ttl_ms, .. } =
         request;
-    let ttl_ms = ttl_ms.map(ttl_from).transpose()?;
-    let needs_row = is_protected.is_some() || file_store.is_some() || ttl_ms.is_some();
+    let ttl = ttl_ms.map(ttl_from).transpose()?;
+    let needs_row = is_protected.is_some() || file_store.is_some() || ttl.is_some();
     let name = match &pattern {
         _ if !needs_row => None,
         NamespacePattern::Exact(name) => Some(name.clone()),
@@ -59,10 +59,10 @@ pub fn configure_namespace(
         if let Some(is_protected) = is_protected {
             protection::set_protection(tx, &name, is_protected)?;
         }
-        if let Some(ttl_ms) = ttl_ms {
+        if let Some(ttl) = ttl {
             // The protection may have changed just now.
             protection::require_unprotected(tx, &name)?;
-            disposal::set_ttl(tx, &(&name).into(), ttl_ms)?;
+            disposal::set_ttl(tx, &(&name).into(), ttl)?;
         }
         Ok(response)
     }))
@@ -84,7 +84,7 @@ pub fn create_clone(request: v1::CreateCloneRequest) -> Planned<v1::CreateCloneR
     let target: Scope = request.target.parse()?;
     let revision = revision_from(request.revision)?;
     let settings = settings_from(request.settings)?;
-    let ttl_ms = ttl_from(request.ttl_ms)?;
+    let ttl = ttl_from(request.ttl_ms)?;
     let guests = guests_from(&request.grants)?;
 
     let action = match (&source.name, &target.name) {
@@ -111,7 +111,7 @@ pub fn create_clone(request: v1::CreateCloneRequest) -> Planned<v1::CreateCloneR
             guests::invite(tx, &target.namespace, &guests)?;
             response
         };
-        disposal::set_ttl(tx, &target, ttl_ms)?;
+        disposal::set_ttl(tx, &target, ttl)?;
         Ok(response)
     }))
 }

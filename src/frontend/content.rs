@@ -73,7 +73,7 @@ pub(crate) async fn upload<E: From<Failure>>(
     // The content of a small file is stored inline, in its record.
     drop(uncut);
     budget.keep(file.inline.len())?;
-    Ok(File { modified_unix_ms: chunks.handle.now().unix_ms, ..file })
+    Ok(File { modified_unix_ms: chunks.handle.now().unix.as_millis(), ..file })
 }
 
 /// Streams a range of a file whose record the request has just read. Each piece owns the

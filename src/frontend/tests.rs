@@ -16,8 +16,8 @@ use ratoon_client::status::failure_in_status;
 use ratoon_model::limits;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, Write,
-    WriteBatch, validate_writes,
+    Action, ClusterId, Code, Failure, Grants, Keyring, RegisteredClient, ScanOptions, UnixTime,
+    Write, WriteBatch, validate_writes,
 };
 use ratoon_net::testing::{authority, client, founder, now_unix_ms};
 use ratoon_net::{CertificateAuthority, ClientCertificate, Validity};
@@ -54,7 +54,7 @@ impl Registry for Everybody {
             client.name = certificate.name.clone();
             client.grants = Grants::default();
         }
-        Ok((Arc::new(client), certificate.validity(&self.0, now_unix_ms())))
+        Ok((Arc::new(client), certificate.validity(&self.0, UnixTime::from_millis(now_unix_ms()))))
     }
 
     fn confirm_client(&self, _: &RegisteredClient) -> Result<(), Failure> {
@@ -127,7 +127,7 @@ struct Bench {
 impl Bench {
     async fn start() -> Bench {
         let authority = authority(7);
-        let certificate = authority.issue_api(now_unix_ms()).unwrap();
+        let certificate = authority.issue_api(UnixTime::from_millis(now_unix_ms())).unwrap();
         let tls = ratoon_net::api_tls(move || Some(certificate.clone())).unwrap();
         let ca_pem = ratoon_net::certificate_pem(&authority.keyring().ca_certificate);
         let services = Box::new(MemoryRecords::default());

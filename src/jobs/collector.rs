@@ -3,24 +3,26 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::EndCopy;
-use ratoon_model::types::{Code, Command, Failure, Purged};
+use ratoon_model::types::{ClusterTime, Code, Command, Failure, Purged};
 use ratoon_raft::{Answer, ClientRequest, Route};
 use ratoon_store::{Features, Planner, Step, read};
 
 use crate::host::{Host, Job, JobStep};
-use crate::pacer::{PAUSE_MS_MAX, Pacer, StepReport};
+use crate::pacer::{PAUSE_MAX, Pacer, StepReport};
 
-/// Interval between checks for garbage, ms.
-const CHECK_MS: u64 = 1_000;
-/// Pause of materializations after a disk was full, ms.
-const COPY_PAUSE_MS: u64 = 60_000;
-/// Minimum pause between steps, ms.
-const STEP_PAUSE_MS_MIN: u64 = 5;
+/// Interval between checks for garbage.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause of materializations after a disk was full.
+const COPY_PAUSE: Duration = Duration::from_mins(1);
+/// Minimum pause between steps.
+const STEP_PAUSE_MIN: Duration = Duration::from_millis(5);
 
 pub struct Collector {
     host: Arc<dyn Host>,
@@ -33,12 +35,12 @@ impl Collector {
         Collector { planner: Planner::new(host.options().collect), pacer: Pacer::default(), host }
     }
 
-    fn plan(&mut self, now_ms: u64) -> Result<Option<Step>, Failure> {
+    fn plan(&mut self, now: ClusterTime) -> Result<Option<Step>, Failure> {
         if !self.host.register().keyring.rivals().is_empty() {
             return Ok(None);
         }
         let view = self.host.state()?;
-        let step = self.planner.next(&*view, self.host.features(), now_ms)?;
+        let step = self.planner.next(&*view, self.host.features(), now)?;
         self.host.jobs().collected.lock().superseded = self.planner.superseded();
         if let Some(Step::Collect(Command::EndCopy(EndCopy { layer, proved: false }))) = step {
             self.report_broken_copy(&*view, layer);
@@ -46,10 +48,10 @@ impl Collector {
         Ok(step)
     }
 
-    fn pause_after_deleting(&mut self, deleted_rows: u64, took_ms: u64) -> u64 {
-        self.pacer.pause_ms(StepReport {
-            now_ms: self.host.elapsed_ms(),
-            took_ms,
+    fn pause_after_deleting(&mut self, deleted_rows: u64, took: Duration) -> Duration {
+        self.pacer.pause(StepReport {
+            now: self.host.instant(),
+            took,
             deleted_rows,
             written_versions: self.host.jobs().written_versions.load(Ordering::Relaxed),
             is_busy: self.host.is_busy(),
@@ -67,16 +69,16 @@ impl Collector {
 #[async_trait]
 impl Job for Collector {
     async fn step(&mut self) -> Result<JobStep, Failure> {
-        let now_ms = self.host.now().monotonic_ms;
+        let now = self.host.now().monotonic;
         if let Some(lack) = self.host.live().take_lack_of_space() {
             self.pacer.hurry();
             if lack == Code::DiskFull {
                 self.planner.note_full_disk();
             }
         }
-        let Some(step) = self.plan(now_ms)? else {
+        let Some(step) = self.plan(now)? else {
             self.pacer.note_idle();
-            return Ok(JobStep::Idle { pause_ms: CHECK_MS });
+            return Ok(JobStep::Idle { pause: CHECK_INTERVAL });
         };
         let is_purge = matches!(step, Step::Collect(Command::Purge(_)));
         let deletes = is_purge
@@ -88,30 +90,34 @@ impl Job for Collector {
         if clients_wait || matches!(step, Step::Collect(Command::CopyBelow(_))) {
             self.pacer.hurry();
         }
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         self.host.note_job_proposal();
         let answer =
             self.host.request(proposal(self.host.features(), step), Route::OnlyThisNode).await;
         // Only copies and merges are refused. Collecting garbage instead makes space for them.
         if let Err(Failure { code: Code::DiskFull, .. }) = &answer {
-            self.planner.pause_copies_until(now_ms + COPY_PAUSE_MS);
+            self.planner.pause_copies_until(now + COPY_PAUSE);
         }
 
-        let took_ms = self.host.elapsed_ms() - began_ms;
-        let pause_ms = match answer? {
+        let took = self.host.instant() - began;
+        let pause = match answer? {
             _ if clients_wait => 0,
             Answer::Applied(_, response) if deletes => {
                 let purged: Purged = response.decode()?;
                 self.host.jobs().collected.lock().passes += u64::from(is_purge && purged.done);
-                self.pause_after_deleting(purged.rows, took_ms)
+                milliseconds(self.pause_after_deleting(purged.rows, took))
             }
-            _ => took_ms,
+            _ => milliseconds(took),
         };
-        Ok(JobStep::Worked { pause_ms: pause_ms.clamp(STEP_PAUSE_MS_MIN, PAUSE_MS_MAX) })
+        Ok(JobStep::Worked {
+            pause: Duration::from_millis(
+                pause.clamp(milliseconds(STEP_PAUSE_MIN), milliseconds(PAUSE_MAX)),
+            ),
+        })
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(CHECK_MS, CHECK_MS)
+        Backoff::new(CHECK_INTERVAL, CHECK_INTERVAL)
     }
 }
 

@@ -2,6 +2,7 @@
 //! server log even if no client asks. It also detects and saves the recent events.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_model::types::Failure;
@@ -9,7 +10,7 @@ use slog::warn;
 
 use crate::host::{Host, Job, JobStep};
 
-const PAUSE_MS: u64 = 1_000;
+const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct ConditionWatch {
     host: Arc<dyn Host>,
@@ -30,15 +31,15 @@ impl Job for ConditionWatch {
         let host = &self.host;
         let conditions = &host.jobs().conditions;
         let status = host.status().await;
-        let now_unix_ms = host.local_time().unix_ms;
+        let now = host.local_time().unix;
         if std::mem::take(&mut self.is_starting) {
             let saved = host.disk().saved_events().unwrap_or_else(|error| {
                 warn!(host.logger(), "the events of earlier runs are lost"; "error" => %error);
                 Vec::new()
             });
-            conditions.events().start(saved, &status, now_unix_ms);
+            conditions.events().start(saved, &status, now);
         }
-        conditions.events().observe(&status, now_unix_ms);
+        conditions.events().observe(&status, now);
         host.conditions(&status);
         let unsaved = conditions.events().take_unsaved();
         if let Some(events) = unsaved
@@ -46,6 +47,6 @@ impl Job for ConditionWatch {
         {
             warn!(host.logger(), "recent events are not saved until the next one"; "error" => %error);
         }
-        Ok(JobStep::Idle { pause_ms: PAUSE_MS })
+        Ok(JobStep::Idle { pause: PAUSE })
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{Either, select};
-use ratoon_model::types::Index;
+use ratoon_model::types::{Index, Instant};
 
 use crate::collector::Collector;
 use crate::condition_watch::ConditionWatch;
@@ -12,10 +13,10 @@ use crate::host::{Assignment, Host, Job, JobKind, Priority, Runs, Supervised, Ta
 use crate::ranges::RangePull;
 
 /// Interval of the check whether this node leads.
-const CHECK_MS: u64 = 250;
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A leader lists its assignments this often, and whenever an entry has started work.
-const LISTING_MS: u64 = 5_000;
+const LISTING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The jobs that belong to no feature.
 const OWN_JOBS: &[JobKind] = &[
@@ -60,8 +61,8 @@ pub async fn supervise(host: Arc<dyn Host>) {
         of_leader.update(&host);
         // The meter averages between its calls, so it needs regular ones.
         host.is_busy();
-        if let Either::Left(_) = select(started, host.sleep(CHECK_MS)).await {
-            of_leader.listing_due_ms = 0;
+        if let Either::Left(_) = select(started, host.sleep(CHECK_INTERVAL)).await {
+            of_leader.listing_due = Instant::ZERO;
         }
     }
 }
@@ -70,7 +71,7 @@ pub async fn supervise(host: Arc<dyn Host>) {
 struct LeaderJobs {
     /// By the position of their kind, and then by the subject and the index of their assignment.
     running: BTreeMap<usize, BTreeMap<(String, Index), Task<()>>>,
-    listing_due_ms: u64,
+    listing_due: Instant,
 }
 
 impl LeaderJobs {
@@ -79,16 +80,16 @@ impl LeaderJobs {
             *self = LeaderJobs::default();
             return;
         }
-        if host.elapsed_ms() < self.listing_due_ms {
+        if host.instant() < self.listing_due {
             return;
         }
 
-        self.listing_due_ms = host.elapsed_ms() + LISTING_MS;
+        self.listing_due = host.instant() + LISTING_INTERVAL;
         for (position, kind) in kinds(&**host).enumerate() {
             let Runs::OnLeader(list) = kind.runs else { continue };
             let Ok(assignments) = list(host) else {
                 // The running jobs hit the same failure, and show it. The next check lists again.
-                self.listing_due_ms = 0;
+                self.listing_due = Instant::ZERO;
                 continue;
             };
 

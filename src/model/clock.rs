@@ -12,17 +12,19 @@
 //! example, if the time of day jumps a year ahead by mistake, a record with an hour to live does
 //! not expire at the jump, because the monotonic clock has not moved.
 
+use std::time::Duration;
+
 use crate::codec::rows::{Applied, ClockSteps, UnconfirmedStep};
 use crate::limits::{CLOCK_SETTLED_MS_MIN, CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
 
-use crate::types::CommitTime;
+use crate::types::{ClusterTime, CommitTime, UnixTime};
 
 impl ClockSteps {
     /// The sum of the unconfirmed forward steps; 0 if they are too short to matter to people.
-    pub fn unconfirmed_ms(&self) -> u64 {
+    pub fn unconfirmed(&self) -> Duration {
         match self.sum_ms() {
-            0..CLOCK_STEP_MS_MIN => 0,
-            sum_ms => sum_ms,
+            0..CLOCK_STEP_MS_MIN => Duration::ZERO,
+            sum_ms => Duration::from_millis(sum_ms),
         }
     }
 
@@ -32,11 +34,11 @@ impl ClockSteps {
 
     /// Adds a forward step. All steps after the first share the second slot, and each restarts its
     /// one-day wait for confirmation.
-    fn add(&mut self, by_ms: u64, now_ms: u64) {
+    fn add(&mut self, by_ms: u64, now: ClusterTime) {
         let [oldest, newest] = &mut self.unconfirmed;
         let last = if oldest.by_ms == 0 { oldest } else { newest };
         last.by_ms = last.by_ms.saturating_add(by_ms);
-        last.since_ms = now_ms;
+        last.since = now;
     }
 
     /// Handles a backward step of the time of day: either the unconfirmed steps were wrong, or the
@@ -65,11 +67,11 @@ impl ClockSteps {
 impl Applied {
     /// Advances the clocks to the monotonic time at which an entry was proposed. Time never
     /// decreases, even if a leader's clock is slow.
-    pub fn pass_time(&mut self, monotonic_ms: u64) {
-        self.time = self.time.after(monotonic_ms.saturating_sub(self.time.monotonic_ms));
+    pub fn pass_time(&mut self, proposed_at: ClusterTime) {
+        self.time = self.time.after(proposed_at - self.time.monotonic);
         let [oldest, newest] = self.clock.unconfirmed;
         let has_waited = |step: UnconfirmedStep, ms: u64| {
-            self.time.monotonic_ms.saturating_sub(step.since_ms) >= ms
+            self.time.monotonic - step.since >= Duration::from_millis(ms)
         };
         // While both clocks have a wrong step ahead of them, none protects what lies in between.
         if oldest.by_ms > 0
@@ -91,9 +93,9 @@ impl Applied {
             return self.confirm_oldest().saturating_add(self.confirm_oldest());
         }
         // Begins a new millisecond, because all entries of one millisecond share a row.
-        let unix_ms = self.time.unix_ms.saturating_add_signed(by_ms);
-        self.time = CommitTime { unix_ms, ..self.time.after(1) };
-        self.clock.era_began_ms = self.time.monotonic_ms;
+        let unix = UnixTime::from_millis(self.time.unix.as_millis().saturating_add_signed(by_ms));
+        self.time = CommitTime { unix, ..self.time.after(Duration::from_millis(1)) };
+        self.clock.era_began = self.time.monotonic;
         let size_ms = by_ms.unsigned_abs();
         if by_ms < 0 {
             self.clock.take_back(size_ms);
@@ -102,11 +104,11 @@ impl Applied {
         let returned_ms = size_ms.min(self.clock.behind_ms);
         self.clock.behind_ms -= returned_ms;
         let passed_ms = size_ms - returned_ms;
-        self.time.assumed_ms = self.time.assumed_ms.saturating_add(passed_ms);
+        self.time.assumed += Duration::from_millis(passed_ms);
         if is_confirmed {
             self.take(passed_ms);
         } else if passed_ms > 0 {
-            self.clock.add(passed_ms, self.time.monotonic_ms);
+            self.clock.add(passed_ms, self.time.monotonic);
         }
         0
     }
@@ -125,10 +127,10 @@ impl Applied {
         if by_ms == 0 {
             return;
         }
-        self.time.monotonic_ms = self.time.monotonic_ms.saturating_add(by_ms);
-        self.clock.era_began_ms = self.time.monotonic_ms;
+        self.time.monotonic += Duration::from_millis(by_ms);
+        self.clock.era_began = self.time.monotonic;
         for step in self.clock.unconfirmed.iter_mut().filter(|step| step.by_ms > 0) {
-            step.since_ms = step.since_ms.saturating_add(by_ms);
+            step.since += Duration::from_millis(by_ms);
         }
     }
 }

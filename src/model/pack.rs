@@ -16,7 +16,7 @@ use ratoon_api::files::compression::{compress, decompress, is_compressible};
 use ratoon_api::files::{Chunk, ChunkRef};
 
 use crate::limits::{CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES_MAX};
-use crate::types::Digest;
+use crate::types::{ClusterTime, Digest};
 
 const HEAD_BYTES: usize = 5;
 
@@ -24,27 +24,30 @@ const HEAD_BYTES: usize = 5;
 pub struct PackId {
     /// The monotonic commit time after which no log entry can add the pack. So any later state that
     /// lacks the pack, however stale, proves that the pack may be deleted.
-    pub deadline_ms: u64,
+    pub deadline: ClusterTime,
     /// The digest of the index.
     pub digest: Digest,
 }
 
 impl PackId {
     pub fn to_bytes(self) -> Bytes {
-        [&self.deadline_ms.to_be_bytes()[..], &self.digest.0].concat().into()
+        [&self.deadline.as_millis().to_be_bytes()[..], &self.digest.0].concat().into()
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Option<PackId> {
-        let (deadline_ms, digest) = bytes.split_first_chunk()?;
+        let (deadline, digest) = bytes.split_first_chunk()?;
         Some(PackId {
-            deadline_ms: u64::from_be_bytes(*deadline_ms),
+            deadline: ClusterTime::from_millis(u64::from_be_bytes(*deadline)),
             digest: Digest(digest.try_into().ok()?),
         })
     }
 
     pub fn from_name(name: &str) -> Option<PackId> {
-        let (digest, deadline_ms) = name.split_once('-')?;
-        let id = PackId { deadline_ms: deadline_ms.parse().ok()?, digest: digest.parse().ok()? };
+        let (digest, deadline) = name.split_once('-')?;
+        let id = PackId {
+            deadline: ClusterTime::from_millis(deadline.parse().ok()?),
+            digest: digest.parse().ok()?,
+        };
         (id.to_string() == name).then_some(id)
     }
 }
@@ -52,7 +55,7 @@ impl PackId {
 /// Formats the id as the name of the pack's object.
 impl fmt::Display for PackId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.digest, self.deadline_ms)
+        write!(f, "{}-{}", self.digest, self.deadline.as_millis())
     }
 }
 
@@ -157,11 +160,11 @@ pub struct Pack {
 
 impl Pack {
     /// A pack without compression.
-    pub fn new(deadline_ms: u64, chunks: Vec<Chunk>) -> Pack {
-        Pack::of_stored(deadline_ms, chunks.into_iter().map(StoredChunk::from).collect())
+    pub fn new(deadline: ClusterTime, chunks: Vec<Chunk>) -> Pack {
+        Pack::of_stored(deadline, chunks.into_iter().map(StoredChunk::from).collect())
     }
 
-    pub fn of_stored(deadline_ms: u64, chunks: Vec<StoredChunk>) -> Pack {
+    pub fn of_stored(deadline: ClusterTime, chunks: Vec<StoredChunk>) -> Pack {
         let saved = chunks.iter().map(|chunk| chunk.reference.size - chunk.bytes.len() as u64);
         let version = IndexVersion::saving(saved.sum());
         let mut index = vec![version as u8];
@@ -173,7 +176,7 @@ impl Pack {
                 index.put_u32(bytes.len() as u32);
             }
         }
-        let id = PackId { deadline_ms, digest: Digest::of(&index) };
+        let id = PackId { deadline, digest: Digest::of(&index) };
         let contents = chunks.into_iter().map(|chunk| chunk.bytes);
         Pack { id, pieces: [index.into()].into_iter().chain(contents).collect() }
     }
@@ -185,7 +188,7 @@ impl Pack {
         let index = bytes.slice_ref(bytes.get(..version.index_bytes(count) as usize)?);
         let extents = parse_index(&index)?;
         let chunks = extents.iter().map(|extent| extent.verify(extent.slice(bytes, 0)?));
-        let pack = Pack::of_stored(id.deadline_ms, chunks.collect::<Option<_>>()?);
+        let pack = Pack::of_stored(id.deadline, chunks.collect::<Option<_>>()?);
         (pack.id == id && pack.size() == bytes.len()).then_some(pack)
     }
 
@@ -227,12 +230,15 @@ mod tests {
     #[test]
     fn only_the_exact_bytes_of_a_pack_are_accepted() {
         let chunks = ["one", "another"].map(|text| Chunk::new(text.into(), false).unwrap());
-        let pack = Pack::new(7, chunks.to_vec());
+        let pack = Pack::new(ClusterTime::from_millis(7), chunks.to_vec());
         let intact = pack.pieces.concat();
         let verify = |bytes: Vec<u8>| Pack::verify(pack.id, &bytes.into());
         assert_eq!(verify(intact.clone()).as_ref(), Some(&pack));
         assert_eq!(verify([&intact[..], &[0]].concat()), None);
-        assert_eq!(verify(Pack::new(7, chunks[..1].to_vec()).pieces.concat()), None);
+        assert_eq!(
+            verify(Pack::new(ClusterTime::from_millis(7), chunks[..1].to_vec()).pieces.concat()),
+            None
+        );
         for at in 0..intact.len() {
             let mut corrupt = intact.clone();
             corrupt[at] ^= 1;
@@ -244,7 +250,7 @@ mod tests {
         let contents = [Bytes::from("text ".repeat(100)), "short".into()];
         let chunks = contents.map(|content| Chunk::new(content, false).unwrap()).to_vec();
         let stored = chunks.iter().map(|chunk| StoredChunk::new(chunk.clone()));
-        let pack = Pack::of_stored(7, stored.collect());
+        let pack = Pack::of_stored(ClusterTime::from_millis(7), stored.collect());
         (chunks, pack)
     }
 
@@ -257,7 +263,7 @@ mod tests {
     #[test]
     fn a_compressed_pack_is_smaller_and_has_the_same_chunks() {
         let (chunks, compressed) = stored();
-        let plain = Pack::new(7, chunks.clone());
+        let plain = Pack::new(ClusterTime::from_millis(7), chunks.clone());
         assert!(compressed.size() < plain.size() / 4);
         assert_eq!(unpacked(&compressed), Some(chunks));
     }

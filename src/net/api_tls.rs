@@ -8,7 +8,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use ratoon_model::types::{ClusterId, Issued, Keyring, Name, Validity};
+use ratoon_model::types::{ClusterId, Issued, Keyring, Name, UnixTime, Validity};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -59,16 +59,16 @@ impl ClientCertificate {
 
     /// Checks whether the certificate is valid now. Only the first call verifies the signature, so
     /// a rotation of the CA interrupts no open connection.
-    pub fn validity(&self, keyring: &Keyring, now_unix_ms: u64) -> Validity {
-        let issued = self.issued.get_or_init(|| self.verify(keyring, now_unix_ms));
-        issued.map_or(Validity::Outdated, |issued| issued.validity(keyring, now_unix_ms))
+    pub fn validity(&self, keyring: &Keyring, now: UnixTime) -> Validity {
+        let issued = self.issued.get_or_init(|| self.verify(keyring, now));
+        issued.map_or(Validity::Outdated, |issued| issued.validity(keyring, now))
     }
 
-    fn verify(&self, keyring: &Keyring, now_unix_ms: u64) -> Option<Issued> {
-        let rotations = keyring.accepted_issuer(now_unix_ms, |ca| is_signed_by(&self.der, ca))?;
+    fn verify(&self, keyring: &Keyring, now: UnixTime) -> Option<Issued> {
+        let rotations = keyring.accepted_issuer(now, |ca| is_signed_by(&self.der, ca))?;
         let (_, certificate) = X509Certificate::from_der(&self.der).ok()?;
         let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
-        Some(Issued { rotations, expires_unix_ms: seconds.saturating_mul(1000) })
+        Some(Issued { rotations, expires_at: UnixTime::from_millis(seconds.saturating_mul(1000)) })
     }
 }
 

@@ -3,13 +3,13 @@
 //!
 //! The authority stores nothing: its certificate and its encrypted key are in the replicated keyring.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use ratoon_model::limits::CROSS_CERTIFICATES_MAX;
 use ratoon_model::proto::internal::v1::{Authority, TakeOver};
 use ratoon_model::proto::v1::Certificates;
-use ratoon_model::types::{ClusterId, Issued, JoinKeys, Keyring, Name, NodeId};
+use ratoon_model::types::{ClusterId, Issued, JoinKeys, Keyring, Name, NodeId, UnixTime};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyUsagePurpose, SanType,
 };
@@ -69,8 +69,8 @@ impl CertificateAuthority {
     }
 
     /// Creates the successor of this authority, with a new key and a new cluster secret.
-    pub fn rotate(&self, grace_ends_unix_ms: u64) -> Result<Self, NetError> {
-        self.hand_over_to(self.keyring.rotated(grace_ends_unix_ms))
+    pub fn rotate(&self, grace_ends_at: UnixTime) -> Result<Self, NetError> {
+        self.hand_over_to(self.keyring.rotated(grace_ends_at))
     }
 
     /// Makes the authority of a rotated keyring, and signs it with this authority.
@@ -121,25 +121,25 @@ impl CertificateAuthority {
         &self,
         name: &Name,
         key: &PublicKey,
-        now_unix_ms: u64,
+        now: UnixTime,
     ) -> Result<Certificates, NetError> {
         let mut params = params_of(&Subject::Client { cluster: self.cluster, name: name.clone() })?;
-        let expires_unix_ms = self.set_expiry(&mut params, now_unix_ms);
+        let expires_at = self.set_expiry(&mut params, now);
         Ok(Certificates {
             certificate_pem: certificate_pem(&self.sign(&params, key)?),
             ca_pem: certificate_pem(&self.keyring.ca_certificate),
-            expires_unix_ms,
+            expires_unix_ms: expires_at.as_millis(),
         })
     }
 
     /// Issues a certificate for the API of a node, with a new key.
-    pub fn issue_api(&self, now_unix_ms: u64) -> Result<ApiCertificate, NetError> {
+    pub fn issue_api(&self, now: UnixTime) -> Result<ApiCertificate, NetError> {
         let key = PrivateKey::generate()?;
         let mut params = params("API");
         let name = self.cluster.server_name().try_into().map_err(key_material)?;
         params.subject_alt_names = vec![SanType::DnsName(name)];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        self.set_expiry(&mut params, now_unix_ms);
+        self.set_expiry(&mut params, now);
         let mut chain = vec![self.sign(&params, &key.public())?];
         chain.extend(self.keyring.cross_certificates.iter().map(|der| der.to_vec()));
         // Joining machines need the CA certificate. It comes last, because OpenSSL follows the
@@ -149,10 +149,10 @@ impl CertificateAuthority {
     }
 
     /// Sets the expiry of a certificate, and returns it in Unix ms.
-    fn set_expiry(&self, params: &mut CertificateParams, now_unix_ms: u64) -> u64 {
-        let Issued { expires_unix_ms, .. } = Issued::new(&self.keyring, now_unix_ms);
-        params.not_after = (UNIX_EPOCH + Duration::from_millis(expires_unix_ms)).into();
-        expires_unix_ms
+    fn set_expiry(&self, params: &mut CertificateParams, now: UnixTime) -> UnixTime {
+        let Issued { expires_at, .. } = Issued::new(&self.keyring, now);
+        params.not_after = (UNIX_EPOCH + expires_at.since(UnixTime::ZERO)).into();
+        expires_at
     }
 
     fn sign(&self, params: &CertificateParams, key: &PublicKey) -> Result<Vec<u8>, NetError> {

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ratoon_model::types::{ClusterId, Name, NodeId};
+use ratoon_model::types::{ClusterId, Name, NodeId, UnixTime};
 use slog::{Discard, Logger, o};
 
 use super::{CertificateAuthority, Channel, Endpoint, Identity, NetError, PrivateKey};
@@ -32,7 +32,8 @@ pub fn now_unix_ms() -> u64 {
 pub fn client(authority: &CertificateAuthority, name: &str) -> (String, String) {
     let key = PrivateKey::generate().unwrap();
     let name = Name::parse("client", name).unwrap();
-    let issued = authority.issue_client(&name, &key.public(), now_unix_ms()).unwrap();
+    let issued =
+        authority.issue_client(&name, &key.public(), UnixTime::from_millis(now_unix_ms())).unwrap();
     (issued.certificate_pem, key.pem())
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use proptest::prelude::*;
 use ratoon_model::limits::{CONNECTIONS_PER_IDENTITY_MAX, MIB};
-use ratoon_model::types::{ClusterId, Digest, Keyring, NodeId};
+use ratoon_model::types::{ClusterId, Digest, Keyring, NodeId, UnixTime};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use tokio::net::{TcpListener, UdpSocket};
@@ -135,7 +135,7 @@ fn a_certificate_request_yields_only_its_key_and_needs_a_valid_signature() {
 #[test]
 fn only_the_key_of_an_enrolled_node_opens_the_authority() {
     let node = founder(1);
-    let rotated = CertificateAuthority::create(&node).unwrap().rotate(0).unwrap();
+    let rotated = CertificateAuthority::create(&node).unwrap().rotate(UnixTime::ZERO).unwrap();
     let opened = CertificateAuthority::open(rotated.keyring(), &node).unwrap();
     let der = CertificateDer::from_pem_slice(client(&opened, "a").0.as_bytes()).unwrap();
     assert!(certificate::is_signed_by(&der, &rotated.keyring().ca_certificate));
@@ -486,7 +486,7 @@ fn peers_of_a_killed_node_learn_of_its_restart_before_the_idle_timeout() {
 
 /// A TLS server like the API's.
 async fn api(authority: &CertificateAuthority) -> String {
-    let certificate = authority.issue_api(0).unwrap();
+    let certificate = authority.issue_api(UnixTime::ZERO).unwrap();
     let acceptor =
         tokio_rustls::TlsAcceptor::from(api_tls(move || Some(certificate.clone())).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use ratoon_core::replica::calls::{Known, decode_known, encode_body, encode_known};
-use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
+use ratoon_core::replica::timing::EXCHANGE_TIMEOUT;
 use ratoon_core::replica::{AddressBook, Probe};
 use ratoon_model::proto::internal::v1::{KnownAddresses, peer_request, peer_response};
 use ratoon_model::types::{Addresses, Code, Failure, Index, Node, NodeId, Term};
@@ -25,7 +25,6 @@ use super::calls::{self, Response};
 use super::shared::Shared;
 use super::{Handle, Options};
 
-const EXCHANGE_TIMEOUT: Duration = Duration::from_millis(EXCHANGE_MS_MAX);
 /// Pause between two attempts to find a node at the addresses given with `--peer`.
 const SEEK_PAUSE: Duration = Duration::from_millis(1000);
 /// How often a running node looks at its routes. At boot, the network may come up after the node.

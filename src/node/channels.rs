@@ -46,14 +46,14 @@ pub(super) async fn watch(shared: Arc<Shared>) {
 }
 
 fn sample(shared: &Shared) {
-    let now_ms = shared.clock.now().monotonic_ms;
+    let now = shared.clock.now().instant;
     let mut others = shared.addresses.all();
     others.retain(|(node, _)| *node != shared.id());
     let mut peers = shared.channels.0.lock();
     peers.retain(|known, _| others.iter().any(|(node, _)| node == known));
     for (node, addresses) in others {
-        let channels = peers.entry(node).or_insert_with(|| PeerChannels::new(node, now_ms));
+        let channels = peers.entry(node).or_insert_with(|| PeerChannels::new(node, now));
         let raft = shared.peers.sample(node, addresses.raft);
-        channels.handle_samples(now_ms, raft, shared.bulk.sample(node, addresses.bulk));
+        channels.handle_samples(now, raft, shared.bulk.sample(node, addresses.bulk));
     }
 }

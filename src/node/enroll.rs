@@ -1,6 +1,7 @@
 //! The secrets, keys and certificates of an enrollment. `ratoon_core::admin` decides about it.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_core::admin::{self, Enrolled, Enrollment, NewToken, TokenFacts};
@@ -23,20 +24,20 @@ pub struct Joining {
 }
 
 impl Handle {
-    /// Creates a single-use join token valid for `ttl_ms`; returns it with its expiry (Unix ms).
+    /// Creates a single-use join token valid for `ttl`; returns it with its expiry (Unix ms).
     pub async fn create_token(
         &self,
         client: &RegisteredClient,
         session: Option<SessionSequence>,
-        ttl_ms: u64,
+        ttl: Duration,
         learner: bool,
         host: String,
     ) -> Result<(JoinToken, u64), Failure> {
         let secret: [u8; 32] = rand::random();
-        let token = NewToken { secret_hash: Digest::of(&secret).0, ttl_ms, learner, host };
-        let TokenFacts { ca_fingerprint, expires_unix_ms } =
+        let token = NewToken { secret_hash: Digest::of(&secret).0, ttl, learner, host };
+        let TokenFacts { ca_fingerprint, expires_at } =
             admin::create_token(&self.host(), client, session, token).await?;
-        Ok((self.token(secret, ca_fingerprint), expires_unix_ms))
+        Ok((self.token(secret, ca_fingerprint), expires_at.as_millis()))
     }
 
     /// Creates a join token for a machine that proves that it has the bootstrap secret.

@@ -4,12 +4,11 @@
 //! already proposed may still be applied.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
-use ratoon_core::replica::timing::APPLY_WAIT_MS;
+use ratoon_core::replica::timing::APPLY_WAIT;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
 use ratoon_core::store::cluster::tokens;
 use ratoon_core::{FEATURES, admin};
@@ -18,7 +17,7 @@ use ratoon_model::proto::v1;
 use ratoon_model::storage::{LogStorage, StateStorage};
 use ratoon_model::types::{
     ClusterId, Code, Command, CommitTime, Consistency, Failure, Index, Name, NodeId,
-    RegisteredClient,
+    RegisteredClient, UnixTime,
 };
 use ratoon_net::ServedCertificate;
 use ratoon_raft::{Answer, ClientRequest, Route};
@@ -109,7 +108,7 @@ impl Handle {
     pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
         let mut published = self.shared.published.subscribe();
         let reached = published.wait_for(|published| published.applied_index >= min_index);
-        match tokio::time::timeout(Duration::from_millis(APPLY_WAIT_MS), reached).await {
+        match tokio::time::timeout(APPLY_WAIT, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(shutting_down()),
             Err(_) => {
@@ -297,10 +296,10 @@ impl Handle {
     /// Fails if this node is starting and has not caught up yet, so that stale reads go to another
     /// node. See `Readiness::is_starting`.
     pub fn admit_stale_read(&self) -> Result<(), Failure> {
-        let uptime_ms = self.shared.clock.now().monotonic_ms;
-        let wait_ms = self.shared.options.catch_up_ms;
+        let uptime = self.shared.clock.uptime();
+        let wait = self.shared.options.catch_up_wait;
         let has_caught_up = self.shared.published.borrow().caught_up_at.is_some();
-        if has_caught_up || !self.readiness().is_starting(uptime_ms, wait_ms) {
+        if has_caught_up || !self.readiness().is_starting(uptime, wait) {
             return Ok(());
         }
         self.current_view(Consistency::Stale { min_index: 0 })?;
@@ -347,7 +346,7 @@ impl Handle {
             scrub: self.scrub_status().unwrap_or_default(),
             files,
             backups,
-            now_unix_ms: state.as_ref().map_or(0, |it| it.now.unix_ms),
+            now: state.as_ref().map_or(UnixTime::ZERO, |it| it.now.unix),
             repaired_packs: self.shared.pack_notes().repaired_count(),
             replications: replications.chain(pushes.into_iter().flatten()).collect(),
             // Metrics must be served even if the slots cannot be read.

@@ -14,7 +14,7 @@ use ratoon_core::host::{
 };
 use ratoon_core::replica::LiveState;
 use ratoon_core::replica::calls::{encode_scrub, scrub_answer};
-use ratoon_core::replica::timing::scrub_call_ms_max;
+use ratoon_core::replica::timing::scrub_call_timeout;
 use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::limits::BULK_CONTENT_BYTES_MAX;
 use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall};
@@ -41,8 +41,8 @@ impl Clock for Handle {
         self.shared.clock.now()
     }
 
-    async fn sleep(&self, ms: u64) {
-        tokio::time::sleep(Duration::from_millis(ms)).await;
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
     }
 }
 
@@ -154,7 +154,7 @@ impl Host for Handle {
     }
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
-        let limit = Duration::from_millis(scrub_call_ms_max(&call));
+        let limit = scrub_call_timeout(&call);
         scrub_answer(calls::call(&self.shared, node, encode_scrub(call), limit).await?)
     }
 

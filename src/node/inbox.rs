@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use ratoon_core::replica::timing::INPUTS_PER_CYCLE_MAX;
 use ratoon_model::limits::RAFT_QUEUE_MAX;
-use ratoon_model::types::Now;
+use ratoon_model::types::{Instant, Now, UnixTime};
 use ratoon_raft::Input;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{Notify, Semaphore};
@@ -122,31 +122,35 @@ impl Drop for InboxReceiver {
     }
 }
 
-/// A clock that keeps running while the machine is suspended. `Instant` would not.
+/// A clock that keeps running while the machine is suspended. `std::time::Instant` would not.
 #[derive(Clone, Copy)]
 pub(super) struct Clock {
-    start_ms: u64,
+    start: Instant,
 }
 
 impl Clock {
     pub fn new() -> Self {
-        Clock { start_ms: since_boot_ms() }
+        Clock { start: since_boot() }
     }
 
     pub fn now(&self) -> Now {
-        Now { monotonic_ms: since_boot_ms() - self.start_ms, unix_ms: unix_ms() }
+        Now { instant: Instant::ZERO + self.uptime(), unix: unix_time() }
+    }
+
+    pub fn uptime(&self) -> Duration {
+        since_boot() - self.start
     }
 }
 
-fn since_boot_ms() -> u64 {
+fn since_boot() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
     // The kernel never returns a negative time.
-    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+    Instant::ZERO + Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Wall clock time of this machine.
-pub(super) fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+pub(super) fn unix_time() -> UnixTime {
+    UnixTime::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! accepted, and when a certificate is renewed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_core::admin::{self, Credentials};
 use ratoon_core::features::access;
@@ -20,7 +21,7 @@ impl Handle {
         let shared = &self.shared;
         let ClientCertificate { name, key_hash, .. } = certificate;
         let validity =
-            certificate.validity(&shared.live.register().keyring, shared.clock.now().unix_ms);
+            certificate.validity(&shared.live.register().keyring, shared.clock.now().unix);
         // The task that registers administrators logs a directory that cannot be read.
         let has_new = || shared.storage.data.new_certificates().is_ok_and(|new| !new.is_empty());
         let credentials = Credentials { name, key_hash, validity };
@@ -41,31 +42,25 @@ impl Handle {
     pub fn issue_client(&self, name: &Name, key: &PublicKey) -> Result<v1::Certificates, Failure> {
         let host = self.host();
         let authority = self.authority(&*admin::issuing_keyring(&host)?)?;
-        Ok(authority.issue_client(name, key, admin::issuing_unix_ms(&host))?)
+        Ok(authority.issue_client(name, key, admin::issuing_time(&host))?)
     }
 
     /// The certificate for the next connection to the API.
     pub fn api_certificate(&self) -> Result<ApiCertificate, Failure> {
-        self.shared.api_certificate.current(&self.host(), |keyring, now_unix_ms| {
-            Ok(self.authority(keyring)?.issue_api(now_unix_ms)?)
-        })
+        self.shared
+            .api_certificate
+            .current(&self.host(), |keyring, now| Ok(self.authority(keyring)?.issue_api(now)?))
     }
 
     pub async fn rotate_authority(
         &self,
         client: &RegisteredClient,
         session: Option<SessionSequence>,
-        grace_ms: u64,
+        grace: Duration,
     ) -> Result<v1::RotateAuthorityResponse, Failure> {
-        admin::rotate_authority(
-            &self.host(),
-            client,
-            session,
-            grace_ms,
-            |keyring, grace_ends_unix_ms| {
-                Ok(self.authority(keyring)?.rotate(grace_ends_unix_ms)?.keyring().clone())
-            },
-        )
+        admin::rotate_authority(&self.host(), client, session, grace, |keyring, grace_ends_at| {
+            Ok(self.authority(keyring)?.rotate(grace_ends_at)?.keyring().clone())
+        })
         .await
     }
 

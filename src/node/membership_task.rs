@@ -1,7 +1,6 @@
 //! Sends the questions of `MembershipWatch`, by which a node joins, and learns of its removal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use ratoon_core::replica::{MembershipWatch, Question};
 use ratoon_model::types::Code;
@@ -13,14 +12,14 @@ use super::{NodeError, addresses, calls};
 /// Asks the cluster to admit this node and to store its addresses. Stops the node if it was
 /// removed.
 pub(super) async fn watch_membership(shared: Arc<Shared>) {
-    let now_ms = || shared.clock.now().monotonic_ms;
-    let mut watch = MembershipWatch::new(shared.id(), shared.addresses.clone(), now_ms());
+    let now = || shared.clock.now().instant;
+    let mut watch = MembershipWatch::new(shared.id(), shared.addresses.clone(), now());
     let mut logged = None;
     loop {
         let raft_status = shared.published.borrow().raft_status.clone();
         let nodes = shared.nodes.borrow().clone();
         let condition = shared.live.health.condition();
-        let answer = match watch.next(now_ms(), &raft_status, &nodes, condition) {
+        let answer = match watch.next(now(), &raft_status, &nodes, condition) {
             None => None,
             Some(Question::Addresses(node)) => Some(addresses::exchange(&shared, node).await),
             Some(Question::Request(Some(node), request)) => {
@@ -37,7 +36,7 @@ pub(super) async fn watch_membership(shared: Arc<Shared>) {
                 "error" => %failure);
         }
         match watch.answered(answer) {
-            Ok(pause_ms) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+            Ok(pause) => tokio::time::sleep(pause).await,
             Err(failure) if failure.code == Code::Unauthenticated => return shared.end_removed(),
             Err(failure) => return shared.fail(NodeError::AddressRefused(failure)),
         }

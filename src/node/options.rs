@@ -36,7 +36,7 @@ pub struct Options {
     /// Disk space for chunks from object stores.
     pub cache_bytes: u64,
     /// See `Readiness::is_starting`.
-    pub catch_up_ms: u64,
+    pub catch_up_wait: Duration,
     /// See `Requests::new`.
     pub slow_request: Option<Duration>,
     pub memory: crate::MemoryPlan,

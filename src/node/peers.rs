@@ -521,9 +521,9 @@ async fn keep_link(context: Arc<Context>, peer: Arc<Peer>, mut frames: Frames) {
         peer.link.send_replace(Link::Down(problem));
         frames.clear();
         context.report(peer.node);
-        let lasted_ms = begun.elapsed().as_millis() as u64;
-        let pause_ms = peer.dialler.lock().pause_ms(lasted_ms, |most| rand::random_range(0..=most));
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        let lasted = begun.elapsed();
+        let pause = peer.dialler.lock().pause(lasted, |most| rand::random_range(0..=most));
+        tokio::time::sleep(pause).await;
     }
 }
 

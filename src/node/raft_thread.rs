@@ -85,7 +85,7 @@ impl RaftThread {
     }
 
     fn timeout(&self) -> Option<Instant> {
-        let left = self.core.wake_at()? - self.clock.now().instant();
+        let left = self.core.wake_at()? - self.clock.now().instant;
         Some(Instant::now() + left)
     }
 

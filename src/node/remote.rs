@@ -122,7 +122,7 @@ struct Pages(PageReader);
 impl PageStream for Pages {
     async fn read(&mut self, request: v1::ReadPagesRequest) -> Result<PackedPages, Failure> {
         let packed = self.0.read(request).await?;
-        Ok(PackedPages { bytes: packed.bytes, age_ms: packed.read_at.elapsed().as_millis() as u64 })
+        Ok(PackedPages { bytes: packed.bytes, age: packed.read_at.elapsed() })
     }
 
     fn close(&mut self) {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use ratoon_core::features::integrity::Corruption;
 use ratoon_core::host::{Disk, LostFile};
 use ratoon_core::replica::admit_rebuild;
-use ratoon_core::replica::timing::SCRUB_OPEN_MS_MAX;
+use ratoon_core::replica::timing::SCRUB_OPEN_TIMEOUT;
 use ratoon_model::kv::{KvError, StoreFault, View};
 use ratoon_model::limits::SCRUB_RANGE_BYTES;
 use ratoon_model::log::LogStore;
@@ -68,7 +68,7 @@ fn log_corruption(log: &RaftLog) -> Option<String> {
     let began = Instant::now();
     let mut next = 0;
     let end = log.last_index() + 1;
-    while began.elapsed() < Duration::from_millis(SCRUB_OPEN_MS_MAX) / 3 {
+    while began.elapsed() < SCRUB_OPEN_TIMEOUT / 3 {
         next = next.max(log.start().index + 1);
         match log.entries(next, end, SCRUB_RANGE_BYTES) {
             Ok(entries) => next = entries.last()?.index + 1,

@@ -133,7 +133,7 @@ impl Shared {
     /// Runs a task for the core and reports its result. Blocks.
     pub fn run(&self, task: &Task) {
         let replica = &self.snapshots.replica;
-        let now = self.clock.now().instant();
+        let now = self.clock.now().instant;
         match task.run(&self.storage, &self.live, replica, now) {
             Ok(Some(input)) => self.inbox.report(input),
             Ok(None) => {}

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use ratoon_api::fault::{self, Point};
 use ratoon_core::FEATURES;
 use ratoon_core::features::integrity::Cause;
-use ratoon_core::replica::timing::PREPARE_PAUSE_MS;
+use ratoon_core::replica::timing::PREPARE_PAUSE;
 use ratoon_core::replica::{self, Live, PrepareError};
 use ratoon_core::store::{State, StateError};
 use ratoon_model::codec::peer::encode_envelope;
@@ -30,7 +30,7 @@ use ratoon_model::manifest::{self, is_immutable};
 use ratoon_model::proto::internal::v1::Envelope;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Code, Failure, NodeId, SnapshotId};
+use ratoon_model::types::{Code, Failure, NodeId, SnapshotId, UnixTime};
 use ratoon_net::Identity;
 use ratoon_raft::{self, Input, Offer};
 use ratoon_snapshot::manifest::Part;
@@ -47,7 +47,7 @@ use slog::Logger;
 use tokio::sync::mpsc;
 
 use super::NodeError;
-use super::inbox::unix_ms;
+use super::inbox::unix_time;
 use super::peers::Class;
 use super::range_staging::database_of;
 use super::runner::Runner;
@@ -220,7 +220,7 @@ impl Snapshots {
                     Ok(Err(PrepareError::Local(reason))) => {
                         slog::error!(shared.logger, "a pulled snapshot cannot be opened yet";
                             "snapshot" => %id, "error" => reason);
-                        tokio::time::sleep(Duration::from_millis(PREPARE_PAUSE_MS)).await;
+                        tokio::time::sleep(PREPARE_PAUSE).await;
                     }
                     Ok(Err(PrepareError::Unusable(reason))) => {
                         shared
@@ -248,7 +248,7 @@ impl Snapshots {
 
     /// Whether a pull is in progress.
     pub fn is_pulling(&self) -> bool {
-        self.receiver.status().is_some_and(|status| status.finished_unix_ms == 0)
+        self.receiver.status().is_some_and(|status| status.finished_at == UnixTime::ZERO)
             || self.live.transfer.is_pulling_ranges()
     }
 
@@ -390,7 +390,7 @@ fn build_in(
 
     let meta = snapshots
         .store
-        .save(directory, &manifest, shared.clock.now().instant())
+        .save(directory, &manifest, shared.clock.now().instant)
         .map_err(|e| text(&e))?;
     slog::info!(shared.logger, "built a snapshot"; "snapshot" => %meta.id, "index" => meta.index,
         "bytes" => meta.bytes, "parts" => meta.parts);
@@ -408,7 +408,7 @@ fn build_options(shared: &Shared, state: &State, generation: u64) -> BuildOption
         is_immutable,
         chunk_bytes: shared.snapshots.options.chunk_bytes,
         generation,
-        created_unix_ms: unix_ms(),
+        created_at: unix_time(),
     }
 }
 
@@ -515,7 +515,7 @@ fn snapshot_to_proto(meta: &SnapshotMeta) -> v1::Snapshot {
         term: meta.term,
         bytes: meta.bytes,
         parts: meta.parts,
-        created_unix_ms: meta.created_unix_ms,
+        created_unix_ms: meta.created_at.as_millis(),
         pinned_for: meta.pinned_for.clone(),
     }
 }
@@ -545,8 +545,8 @@ fn transfer_to_proto(status: &TransferStatus) -> v1::Transfer {
         stall_reason: status.stall_reason.clone(),
         message_bytes: status.message_bytes,
         failure,
-        started_unix_ms: status.started_unix_ms,
-        finished_unix_ms: status.finished_unix_ms,
+        started_unix_ms: status.started_at.as_millis(),
+        finished_unix_ms: status.finished_at.as_millis(),
         index: status.index,
         ..Default::default()
     }

@@ -321,11 +321,11 @@ fn own_keyring(register: &Register, identity: &Identity) -> Result<Arc<Keyring>,
 
 /// Logs at each start what to do about a clock that has jumped forward.
 fn report_clock(state: &State, logger: &Logger) {
-    let ahead_ms = state.clock_unconfirmed_ms();
-    if ahead_ms > 0 {
+    let ahead = state.clock_unconfirmed();
+    if !ahead.is_zero() {
         slog::warn!(logger, "the clock went ahead earlier: nothing expires because of that for 24 \
             hours. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
-            "by" => %ShownDuration(ahead_ms));
+            "by" => %ShownDuration(ahead));
     }
 }
 

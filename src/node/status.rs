@@ -12,7 +12,7 @@ use ratoon_core::store::read;
 use ratoon_model::proto::internal::v1::StatusCall;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role};
+use ratoon_model::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role, UnixTime};
 use ratoon_raft::Condition;
 
 use super::shared::{Published, Shared};
@@ -64,7 +64,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         log_bytes: published.log_bytes,
         state_bytes,
         matched_index: 0,
-        uptime_ms: shared.clock.now().monotonic_ms,
+        uptime_ms: milliseconds(shared.clock.uptime()),
         version: shared.live.release.version.to_owned(),
         supported_levels: Some(shared.live.release.levels),
         feature_level: feature_level(shared),
@@ -77,7 +77,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         free_bytes: shared.storage.data.free_bytes().unwrap_or(0),
         spare_disk_bytes: published.spare_disk_bytes,
         data_age_ms: data_age_ms(shared),
-        clock_unconfirmed_ms: clock_unconfirmed_ms(shared),
+        clock_unconfirmed_ms: milliseconds(clock_unconfirmed(shared)),
         clock_ahead_ms: published.clock_ahead_ms,
         ca_rotations: shared.keyring.borrow().rotations,
         integrity: Some(v1::Integrity {
@@ -137,21 +137,21 @@ fn pack_bytes(shared: &Shared) -> u64 {
     files::storage(&*db.view()).map_or(0, |storage| storage.bytes)
 }
 
-fn clock_unconfirmed_ms(shared: &Shared) -> u64 {
-    let Some((_, db)) = shared.live.current() else { return 0 };
+fn clock_unconfirmed(shared: &Shared) -> Duration {
+    let Some((_, db)) = shared.live.current() else { return Duration::ZERO };
     // The status shows the corruption if the state cannot be read.
-    read::clock_unconfirmed_ms(&*db.view()).unwrap_or(0)
+    read::clock_unconfirmed(&*db.view()).unwrap_or(Duration::ZERO)
 }
 
 /// See `Handle::data_age_ms`.
 pub(super) fn data_age_ms(shared: &Shared) -> Option<u64> {
     let (_, db) = shared.live.current()?;
     let caught_up_at = shared.published.borrow().caught_up_at;
-    let last_unix_ms = match caught_up_at {
-        Some(_) => 0,
-        None => read::time(&*db.view()).ok()?.unix_ms,
+    let last_commit_at = match caught_up_at {
+        Some(_) => UnixTime::ZERO,
+        None => read::time(&*db.view()).ok()?.unix,
     };
-    Some(replica::data_age_ms(caught_up_at, last_unix_ms, shared.clock.now()))
+    Some(milliseconds(replica::data_age(caught_up_at, last_commit_at, shared.clock.now())))
 }
 
 /// Returns the pins in the state; empty if the state cannot be read.
@@ -165,7 +165,7 @@ fn pins(shared: &Shared) -> Vec<v1::Pin> {
             index: pin.index,
             snapshot_id: pin.snapshot.map_or_else(String::new, |(id, _)| id.to_string()),
             source: pin.snapshot.map_or(0, |(_, source)| source.0),
-            age_ms: now.monotonic_ms.saturating_sub(pin.renewed_ms),
+            age_ms: milliseconds(now.monotonic - pin.renewed_at),
         })
         .collect()
 }

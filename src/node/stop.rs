@@ -84,7 +84,7 @@ impl Node {
             // Without the mark, the next start only reads more.
             let _marked = shared.storage.data.mark_clean();
         }
-        let events = shared.jobs.conditions.events().stop(shared.id(), shared.clock.now().unix_ms);
+        let events = shared.jobs.conditions.events().stop(shared.id(), shared.clock.now().unix);
         // Without the saved events, the next start only reports a crash.
         let _saved = events.map(|events| shared.storage.data.save_events(events));
         slog::info!(shared.logger, "stopped");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ratoon_core::replica::timing::FLUSH_DELETIONS_EVERY_MS;
+use ratoon_core::replica::timing::FLUSH_DELETIONS_EVERY;
 use ratoon_core::replica::{SeedKeeper, Task};
 
 use super::shared::Shared;
@@ -14,7 +14,7 @@ const PACK_COUNTERS_EVERY: Duration = Duration::from_secs(1);
 /// Flushes deletions that stay in memory because too little is written to trigger a flush.
 pub(super) async fn flush_deletions(shared: Arc<Shared>) {
     loop {
-        tokio::time::sleep(Duration::from_millis(FLUSH_DELETIONS_EVERY_MS)).await;
+        tokio::time::sleep(FLUSH_DELETIONS_EVERY).await;
         let flushing = shared.clone();
         let flushed = tokio::task::spawn_blocking(move || flushing.run(&Task::FlushDeletions));
         if let Err(error) = flushed.await {

@@ -9,8 +9,10 @@
 //! an entry can be of any age when it is applied. The leader hears all those clocks, and its
 //! heartbeats, which overtake appends, pass the result on.
 
+use std::time::Duration;
+
 use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN};
-use ratoon_model::types::{Command, CommitTime, Index, Now};
+use ratoon_model::types::{ClusterTime, Command, CommitTime, Index, Now, UnixTime};
 
 use super::PeerReport;
 use super::context::Leadership;
@@ -18,20 +20,20 @@ use super::core::Core;
 
 /// A leader commits an entry with the time at least this often, so that the uptime is known after a
 /// restart.
-pub const TIME_STEP_MS_MAX: u64 = CLOCK_STEP_MS_MIN / 2;
+pub const TIME_STEP_MAX: Duration = Duration::from_millis(CLOCK_STEP_MS_MIN / 2);
 
 pub(super) struct StateClock {
     /// Commit time of the newest applied entry.
     applied: CommitTime,
     /// The highest time of an entry, proposed or applied, by the monotonic clock of the state.
-    newest_ms: u64,
+    newest: ClusterTime,
     /// The monotonic clock of the state minus the monotonic clock of this machine.
     offset_ms: i64,
     /// The last entry of the log when this node started.
     started_after: Index,
     /// How far the wall-clock time has jumped forward without a confirmation, as of the newest
     /// applied entry; `None` before the first entry.
-    unconfirmed_ms: Option<u64>,
+    unconfirmed: Option<Duration>,
     /// See `Core::clock_ahead_ms`.
     machine_ahead_ms: i64,
 }
@@ -40,46 +42,50 @@ impl StateClock {
     pub fn new(applied: CommitTime, now: Now, started_after: Index) -> StateClock {
         let mut clock = StateClock {
             applied,
-            newest_ms: applied.monotonic_ms,
+            newest: applied.monotonic,
             offset_ms: 0,
             started_after,
-            unconfirmed_ms: None,
+            unconfirmed: None,
             machine_ahead_ms: 0,
         };
-        clock.set(now, applied.monotonic_ms);
+        clock.set(now, applied.monotonic);
         clock
     }
 
-    fn set(&mut self, now: Now, monotonic_ms: u64) {
-        self.offset_ms = monotonic_ms.wrapping_sub(now.monotonic_ms).cast_signed();
+    fn set(&mut self, now: Now, time: ClusterTime) {
+        self.offset_ms = time.as_millis().wrapping_sub(now.instant.as_millis()).cast_signed();
+    }
+
+    fn running_time(&self, now: Now) -> ClusterTime {
+        ClusterTime::from_millis(now.instant.as_millis().wrapping_add_signed(self.offset_ms))
     }
 
     /// The time of an entry proposed now.
-    pub fn now_ms(&self, now: Now) -> u64 {
-        let now_ms = now.monotonic_ms.wrapping_add_signed(self.offset_ms);
+    pub fn cluster_time(&self, now: Now) -> ClusterTime {
+        let cluster_time = self.running_time(now);
         // A running leader proposes entries more often than this, so a larger gap means that the
         // machine was suspended. The wall-clock time then catches up with a step, as after a
         // restart.
-        if now_ms < self.newest_ms.saturating_add(CLOCK_STEP_MS_MIN) {
-            now_ms.max(self.newest_ms)
+        if cluster_time < self.newest + Duration::from_millis(CLOCK_STEP_MS_MIN) {
+            cluster_time.max(self.newest)
         } else {
-            self.newest_ms
+            self.newest
         }
     }
 
     /// The wall-clock time of an entry proposed now.
-    fn unix_ms(&self, now: Now) -> u64 {
-        self.applied.after(self.now_ms(now).saturating_sub(self.applied.monotonic_ms)).unix_ms
+    fn unix_time(&self, now: Now) -> UnixTime {
+        self.applied.after(self.cluster_time(now) - self.applied.monotonic).unix
     }
 
     /// Returns the timestamp for a new entry.
-    pub fn stamp(&mut self, now: Now) -> u64 {
-        let now_ms = self.now_ms(now);
-        if now_ms < now.monotonic_ms.wrapping_add_signed(self.offset_ms) {
-            self.set(now, now_ms);
+    pub fn stamp(&mut self, now: Now) -> ClusterTime {
+        let cluster_time = self.cluster_time(now);
+        if cluster_time < self.running_time(now) {
+            self.set(now, cluster_time);
         }
-        self.newest_ms = now_ms;
-        now_ms
+        self.newest = cluster_time;
+        cluster_time
     }
 
     /// Updates the clock after entries were applied. A leader's clock is already ahead of these
@@ -88,21 +94,21 @@ impl StateClock {
     pub fn note_applied(
         &mut self,
         now: Now,
-        (time, unconfirmed_ms): (CommitTime, u64),
+        (time, unconfirmed): (CommitTime, Duration),
         leads: bool,
     ) -> bool {
-        let before_ms = self.unconfirmed_ms.replace(unconfirmed_ms);
+        let before = self.unconfirmed.replace(unconfirmed);
         self.applied = time;
-        if !leads || time.monotonic_ms > self.now_ms(now) {
-            self.newest_ms = time.monotonic_ms;
-            self.set(now, time.monotonic_ms);
+        if !leads || time.monotonic > self.cluster_time(now) {
+            self.newest = time.monotonic;
+            self.set(now, time.monotonic);
         }
-        before_ms.is_some_and(|before_ms| before_ms < unconfirmed_ms)
+        before.is_some_and(|before| before < unconfirmed)
     }
 
     /// Compares this machine's clock with the time in a heartbeat of the leader.
     pub fn note_heartbeat(&mut self, now: Now, report: &PeerReport) {
-        let ahead_of_leader_ms = now.unix_ms.wrapping_sub(report.sent_unix_ms).cast_signed();
+        let ahead_of_leader_ms = ahead_ms(now.unix, report.sent_at);
         self.machine_ahead_ms = ahead_of_leader_ms.saturating_add(report.clock_ahead_ms);
     }
 }
@@ -118,9 +124,9 @@ impl Core {
     pub(super) fn compare_clocks(&mut self) {
         let cx = &mut self.cx;
         if cx.leads()
-            && let Some(agreed_ms) = self.membership.time_of_day(cx, cx.clock.unix_ms(cx.now))
+            && let Some(agreed) = self.membership.time_of_day(cx, cx.clock.unix_time(cx.now))
         {
-            cx.clock.machine_ahead_ms = cx.now.unix_ms.wrapping_sub(agreed_ms).cast_signed();
+            cx.clock.machine_ahead_ms = ahead_ms(cx.now.unix, agreed);
         }
     }
 
@@ -135,10 +141,10 @@ impl Core {
         // All nodes were down, and the log contains nothing since.
         let has_time = term.has_time;
         let were_all_off = !has_time && term.first_index == cx.clock.started_after + 1;
-        let entry_ms = cx.clock.now_ms(cx.now);
-        let shown_ms = cx.clock.unix_ms(cx.now);
-        let unix_ms = self.membership.time_of_day(cx, shown_ms).unwrap_or(shown_ms);
-        let by_ms = unix_ms.wrapping_sub(shown_ms).cast_signed();
+        let entry_time = cx.clock.cluster_time(cx.now);
+        let shown = cx.clock.unix_time(cx.now);
+        let unix_time = self.membership.time_of_day(cx, shown).unwrap_or(shown);
+        let by_ms = ahead_ms(unix_time, shown);
 
         let proposed = if by_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX {
             // A short step after a restart of all nodes needs no confirmation.
@@ -149,10 +155,13 @@ impl Core {
             }
             Some(proposed)
         } else {
-            cx.clock.set(cx.now, entry_ms.saturating_add_signed(by_ms));
+            cx.clock.set(
+                cx.now,
+                ClusterTime::from_millis(entry_time.as_millis().saturating_add_signed(by_ms)),
+            );
             // The last entry of the predecessor may have taken long to commit, and reads use the
             // time of the newest entry.
-            let is_due = !has_time || entry_ms >= cx.clock.newest_ms + TIME_STEP_MS_MAX;
+            let is_due = !has_time || entry_time >= cx.clock.newest + TIME_STEP_MAX;
             if is_due { Some(cx.propose(&[])) } else { None }
         };
 
@@ -169,4 +178,9 @@ impl Core {
             }
         }
     }
+}
+
+/// How far `time` is ahead of `other`; negative: behind.
+fn ahead_ms(time: UnixTime, other: UnixTime) -> i64 {
+    time.as_millis().wrapping_sub(other.as_millis()).cast_signed()
 }

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2};
 use ratoon_model::codec;
-use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_TIMEOUT, RECONNECT_MS_MAX, SLOW_SYNC};
+use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, HANDSHAKE_TIMEOUT, RECONNECT_MAX, SLOW_SYNC};
 use ratoon_model::types::{
     Code, Command, ConfState, Failure, Index, Instant, MembershipChange, Node, NodeId, Principal,
-    Request,
+    Request, UnixTime,
 };
 
 use super::context::{Context, unavailable};
@@ -33,8 +33,7 @@ const PROMOTION_INTERVAL: Duration = Duration::from_secs(1);
 const ELECTION_TIMEOUTS_MAX: u64 = 3;
 /// How long a healthy node may take to respond to a new leader. If that leader has just restarted,
 /// the node must first dial it again.
-pub(super) const FIRST_ANSWER_DELAY_MAX: Duration =
-    HANDSHAKE_TIMEOUT.saturating_add(Duration::from_millis(RECONNECT_MS_MAX));
+pub(super) const FIRST_ANSWER_DELAY_MAX: Duration = HANDSHAKE_TIMEOUT.saturating_add(RECONNECT_MAX);
 
 pub(super) struct Membership {
     /// The membership that raft-rs uses: the result of the newest change sent to the state machine.
@@ -109,8 +108,9 @@ impl Membership {
         if !self.conf_state.contains(from) {
             return;
         }
-        let PeerReport { sent_unix_ms, spare_disk_bytes, sync_latency, is_intact, .. } = report;
-        let clock_offset_ms = sent_unix_ms.wrapping_sub(cx.now.monotonic_ms).cast_signed();
+        let PeerReport { sent_at, spare_disk_bytes, sync_latency, is_intact, .. } = report;
+        let clock_offset_ms =
+            sent_at.as_millis().wrapping_sub(cx.now.instant.as_millis()).cast_signed();
         let tick = self.ticks;
         let measured = Contact {
             tick,
@@ -263,27 +263,29 @@ impl Membership {
     }
 
     /// The wall-clock time by the clocks of this node and of the members that it hears from. If
-    /// these clocks disagree, the result is the time nearest to `expected_unix_ms`. `None` without
+    /// these clocks disagree, the result is the time nearest to `expected`. `None` without
     /// the clocks of a quorum.
-    pub fn time_of_day(&self, cx: &Context, expected_unix_ms: u64) -> Option<u64> {
+    pub fn time_of_day(&self, cx: &Context, expected: UnixTime) -> Option<UnixTime> {
         let others = self.contacts.iter().filter(|(node, _)| self.is_reachable(cx, **node));
         let others = others.map(|(node, contact)| {
-            let unix_ms = cx.now.monotonic_ms.wrapping_add_signed(contact.clock_offset_ms);
-            (self.is_voter(*node), unix_ms)
+            let unix_ms = cx.now.instant.as_millis().wrapping_add_signed(contact.clock_offset_ms);
+            (self.is_voter(*node), UnixTime::from_millis(unix_ms))
         });
-        let clocks: Vec<(bool, u64)> = iter::once((true, cx.now.unix_ms)).chain(others).collect();
+        let clocks: Vec<(bool, UnixTime)> = iter::once((true, cx.now.unix)).chain(others).collect();
         let by_voters = || clocks.iter().filter(|(is_voter, _)| *is_voter).map(|(_, it)| *it);
         if 2 * by_voters().count() <= self.conf_state.voters.len() {
             // This node will soon no longer lead. Until then, its clock may be the clock that is
             // wrong.
             return None;
         }
-        let is_agreed = |unix_ms: &u64| {
-            let agree = clocks.iter().filter(|(_, it)| it.abs_diff(*unix_ms) <= CLOCK_SKEW_MS_MAX);
+        let distance_ms = |a: UnixTime, b: UnixTime| a.as_millis().abs_diff(b.as_millis());
+        let is_agreed = |unix_time: &UnixTime| {
+            let agree =
+                clocks.iter().filter(|(_, it)| distance_ms(*it, *unix_time) <= CLOCK_SKEW_MS_MAX);
             let voters = agree.clone().filter(|(is_voter, _)| *is_voter).count();
             agree.count() >= 2 && 2 * voters > self.conf_state.voters.len()
         };
-        let nearest = || by_voters().min_by_key(|unix_ms| unix_ms.abs_diff(expected_unix_ms));
+        let nearest = || by_voters().min_by_key(|unix_time| distance_ms(*unix_time, expected));
         by_voters().find(is_agreed).or_else(nearest)
     }
 
@@ -411,7 +413,7 @@ impl Membership {
 
     /// Promotes a learner that has caught up, unless it joined to stay a learner.
     fn promote_learner(&mut self, cx: &mut Context) {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         if !cx.config.promote || now < self.next_promotion_at || cx.raw.raft.has_pending_conf() {
             return;
         }
@@ -481,7 +483,7 @@ impl Membership {
     }
 
     pub fn expire(&mut self, cx: &mut Context) {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         if let Some(transfer) = self.transfer.take_if(|transfer| transfer.deadline <= now) {
             cx.answer(
                 transfer.request_id,

@@ -7,7 +7,9 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use ratoon_model::codec;
 use ratoon_model::limits::REQUEST_BYTES_MAX;
-use ratoon_model::types::{Code, Command, Failure, Index, Instant, NodeId, Now, Request, Term};
+use ratoon_model::types::{
+    ClusterTime, Code, Command, Failure, Index, Instant, NodeId, Now, Request, Term,
+};
 use slog::Logger;
 
 use super::clock::StateClock;
@@ -47,7 +49,7 @@ const DISK_HANGS_AFTER: u32 = 10;
 impl Context {
     /// Whether disk I/O that has been in flight since `start` is hung.
     pub fn is_hanging_since(&self, start: Instant) -> bool {
-        self.now.instant() >= start + DISK_HANGS_AFTER * self.election_timeout()
+        self.now.instant >= start + DISK_HANGS_AFTER * self.election_timeout()
     }
 
     /// The shortest election timeout. The longest is twice as long.
@@ -113,7 +115,7 @@ impl Context {
     }
 
     pub fn request_deadline(&self) -> Instant {
-        self.now.instant() + self.config.request_timeout
+        self.now.instant + self.config.request_timeout
     }
 
     /// How long a request waits before it is refused: half of the timeout, so that the client can
@@ -123,7 +125,7 @@ impl Context {
     }
 
     pub fn refusal_deadline(&self) -> Instant {
-        self.now.instant() + self.refusal_timeout()
+        self.now.instant + self.refusal_timeout()
     }
 
     pub fn answer(&mut self, request_id: RequestId, result: Result<Answer, Failure>) {
@@ -135,8 +137,8 @@ impl Context {
     }
 
     /// The commit time of an entry proposed now, by the monotonic clock of the state.
-    pub fn commit_time(&self) -> u64 {
-        self.clock.now_ms(self.now)
+    pub fn commit_time(&self) -> ClusterTime {
+        self.clock.cluster_time(self.now)
     }
 
     /// Appends an encoded request to the log and returns its index.
@@ -151,9 +153,9 @@ impl Context {
         &mut self,
         mut requests: impl Iterator<Item = (Option<AttemptId>, &'a [u8])> + Clone,
     ) -> Result<Index, Failure> {
-        let time_ms = self.clock.stamp(self.now);
+        let time = self.clock.stamp(self.now);
         let entries = requests.clone().map(|(attempt, request)| Entry {
-            data: codec::encode_entry(time_ms, request),
+            data: codec::encode_entry(time, request),
             context: attempt.map(AttemptId::encode).unwrap_or_default().into(),
             ..Entry::default()
         });

@@ -222,11 +222,11 @@ impl Core {
                 let messages = self.writes.note_durable(cx, number);
                 self.send(messages);
             }
-            Input::Applied { generation, index, replies, pins, nodes, time, unconfirmed_ms } => {
+            Input::Applied { generation, index, replies, pins, nodes, time, unconfirmed } => {
                 // Ignore results for a generation that a snapshot has replaced.
                 if generation == self.applying.generation {
                     self.take_applied(index, replies);
-                    self.take_state(pins, nodes, (time, unconfirmed_ms));
+                    self.take_state(pins, nodes, (time, unconfirmed));
                 }
             }
             Input::Flushed { index, state_bytes } => {
@@ -337,10 +337,10 @@ impl Core {
         self.draw_election_timeout();
         self.keep_time();
 
-        self.notice.note_commit(self.cx.now.instant(), self.cx.committed());
+        self.notice.note_commit(self.cx.now.instant, self.cx.committed());
         let is_paced = self.proposals.pace(&mut self.cx);
         self.send_queued(is_paced);
-        if self.notice.take_due(self.cx.now.instant()) && self.cx.leads() {
+        if self.notice.take_due(self.cx.now.instant) && self.cx.leads() {
             self.cx.raw.raft.bcast_append();
         }
 
@@ -421,7 +421,7 @@ impl Core {
             cx.step_down();
         }
 
-        self.writes.speed.update(cx.now.instant());
+        self.writes.speed.update(cx.now.instant);
         self.hand_over_if_slow();
         self.hand_over_to_preferred();
 
@@ -532,7 +532,7 @@ impl Core {
     fn take_applied(&mut self, index: Index, replies: Vec<AppliedReply>) {
         let expected = self.cx.applied() + 1..=self.applying.last;
         assert!(expected.contains(&index), "applied {index} out of order: {expected:?}");
-        self.applying.note_applied(self.cx.now.instant(), index);
+        self.applying.note_applied(self.cx.now.instant, index);
         self.cx.raw.advance_apply_to(index);
         self.proposals.note_applied(&mut self.cx, replies);
         self.reads.serve(&mut self.cx);
@@ -543,7 +543,7 @@ impl Core {
         &mut self,
         pins: Option<Vec<Pin>>,
         nodes: Option<Vec<Node>>,
-        clock: (CommitTime, u64),
+        clock: (CommitTime, Duration),
     ) {
         let leads = self.cx.leads();
         if self.cx.clock.note_applied(self.cx.now, clock, leads) {
@@ -583,13 +583,13 @@ impl Core {
         committed: (Index, Term),
         state: InstalledState,
     ) {
-        let InstalledState { generation, conf_state, pins, nodes, time, unconfirmed_ms } = state;
+        let InstalledState { generation, conf_state, pins, nodes, time, unconfirmed } = state;
         self.applying = Applying::new(generation, index, committed);
         self.membership.note_installed(index, conf_state);
         self.compaction.note_installed(index);
         self.proposals.lose_track(&mut self.cx, "a snapshot has replaced the log of this node");
         self.reads.serve(&mut self.cx);
-        self.take_state(Some(pins), Some(nodes), (time, unconfirmed_ms));
+        self.take_state(Some(pins), Some(nodes), (time, unconfirmed));
     }
 
     pub fn status(&self) -> &RaftStatus {

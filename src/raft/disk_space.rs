@@ -49,7 +49,7 @@ impl DiskSpace {
         membership: &Membership,
         bytes: usize,
     ) -> Result<(), Failure> {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         if self.interval_ends_at <= now {
             let is_recent = now < self.interval_ends_at + REPORT_AGE_MAX;
             self.accepted = [0, if is_recent { self.accepted[0] } else { 0 }];

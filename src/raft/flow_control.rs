@@ -55,7 +55,7 @@ impl FlowControl {
     /// Counts a message that raft-rs has produced. Returns false if it must not be sent.
     pub fn admit(&mut self, cx: &mut Context, message: &mut Message) -> bool {
         let window_bytes = cx.config.append_window_bytes;
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         let (MessageType::MsgAppend, Some(progress)) =
             (message.get_msg_type(), cx.raw.raft.mut_prs().get_mut(message.to))
         else {

@@ -10,7 +10,7 @@ use ratoon_model::log::{InstallPlan, LogEntry, LogStart, LogWrite};
 use ratoon_model::manifest;
 use ratoon_model::types::{
     Code, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, MembershipChange,
-    Name, Node, NodeId, Pin, Role, SnapshotId, Term,
+    Name, Node, NodeId, Pin, Role, SnapshotId, Term, UnixTime,
 };
 use ratoon_snapshot::manifest::Manifest;
 use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
@@ -102,7 +102,7 @@ pub enum Input {
         /// Commit time of the last entry.
         time: CommitTime,
         /// How far the wall-clock time jumped forward without a confirmation.
-        unconfirmed_ms: u64,
+        unconfirmed: Duration,
     },
     /// A flush has made the state durable up to `index`, so a restart does not need the entries up
     /// to there. Follows `Output::FlushState`, or a flush that the core did not request.
@@ -210,7 +210,7 @@ pub struct InstalledState {
     /// Commit time of the last entry.
     pub time: CommitTime,
     /// How far the wall-clock time jumped forward without a confirmation.
-    pub unconfirmed_ms: u64,
+    pub unconfirmed: Duration,
 }
 
 /// How far the state of this node can be used. Each variant includes the limits of the variants
@@ -241,7 +241,7 @@ impl Condition {
 #[derive(Clone, Copy, Debug)]
 pub struct PeerReport {
     /// When the message was sent, by the clock of the sender.
-    pub sent_unix_ms: u64,
+    pub sent_at: UnixTime,
     /// See `Core::clock_ahead_ms`.
     pub clock_ahead_ms: i64,
     /// See `Input::DiskSpace`.

@@ -53,14 +53,14 @@ impl Core {
         if !cx.leads() || cx.raw.raft.lead_transferee.is_some() {
             return;
         }
-        let latency_max = speed.successor_latency_max(cx.now.instant());
+        let latency_max = speed.successor_latency_max(cx.now.instant);
         let Some(to) = latency_max.and_then(|max| self.membership.fastest_successor(cx, max))
         else {
             return;
         };
         slog::warn!(cx.logger, "the disk is slow: handing the leadership over"; "to" => to.0,
             "sync_ms" => speed.sync_latency().map(|latency| latency.as_millis() as u64));
-        speed.note_handover(cx.now.instant());
+        speed.note_handover(cx.now.instant);
         cx.raw.transfer_leader(to.0);
     }
 
@@ -70,7 +70,7 @@ impl Core {
         let cx = &mut self.cx;
         let may_hand_over = cx.leads() && cx.raw.raft.lead_transferee.is_none();
         let best = may_hand_over.then(|| self.membership.preferred_successor(cx)).flatten();
-        if let Some(to) = self.preferred.follow(best, cx.now.instant()) {
+        if let Some(to) = self.preferred.follow(best, cx.now.instant) {
             slog::info!(cx.logger, "handing the leadership to a voter with a higher priority"; "to" => to.0);
             cx.raw.transfer_leader(to.0);
         }

@@ -107,7 +107,7 @@ impl LogWrites {
         }
         self.newest += 1;
         let number = self.newest;
-        let requested_at = cx.now.instant();
+        let requested_at = cx.now.instant;
         let last = entries.last().map_or(0, |entry| entry.index);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
         self.writes.push_back(Write { number, ready, last, requested_at, bytes });
@@ -136,7 +136,7 @@ impl LogWrites {
     pub fn note_durable(&mut self, cx: &mut Context, number: u64) -> Vec<Message> {
         assert!(number <= self.newest, "write {number} was never requested");
         self.durable = self.durable.max(number);
-        self.measure(cx.now.instant(), number);
+        self.measure(cx.now.instant, number);
         let mut ready = 0;
         while self.writes.front().is_some_and(|write| write.number <= number) {
             let write = self.writes.pop_front().expect("the queue has a first element");
@@ -167,7 +167,7 @@ impl LogWrites {
     /// How long writes have recently taken, or how long a hung write has taken so far.
     pub fn sync_latency(&self, cx: &Context) -> Option<Duration> {
         let hanging = self.writes.front().filter(|write| cx.is_hanging_since(write.requested_at));
-        hanging.map(|write| cx.now.instant() - write.requested_at).or(self.speed.sync_latency())
+        hanging.map(|write| cx.now.instant - write.requested_at).or(self.speed.sync_latency())
     }
 
     /// Delays a message until the writes that it vouches for are durable. Returns the message

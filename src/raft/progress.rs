@@ -90,12 +90,12 @@ impl Core {
         let before = &progress.position;
         let has_new_leader = position.leader != before.leader;
         if has_new_leader {
-            progress.leader_changed_at = cx.now.instant();
+            progress.leader_changed_at = cx.now.instant;
         }
         if position.applied != before.applied
             || (position.replicated != before.replicated && !has_new_leader)
         {
-            progress.moved_at = cx.now.instant();
+            progress.moved_at = cx.now.instant;
         }
         progress.position = position;
         progress.append_bytes = append_bytes;

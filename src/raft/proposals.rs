@@ -206,7 +206,7 @@ impl Proposals {
             return route.decline(cx, request_id, not_leader());
         }
 
-        let pending = Pending::new(request, cx.now.instant());
+        let pending = Pending::new(request, cx.now.instant);
         if let Some(answer) = self.recent_result(&pending) {
             return cx.answer(request_id, Ok(answer));
         }
@@ -227,7 +227,7 @@ impl Proposals {
         let key = earlier.unwrap_or_else(|| self.insert(pending));
         let pending = self.pending(key);
         if pending.callers.is_empty() {
-            pending.since = cx.now.instant();
+            pending.since = cx.now.instant;
         }
         pending.callers.push(Caller { request_id, route, has_left: false });
         self.callers += 1;
@@ -275,7 +275,7 @@ impl Proposals {
     /// Group commit: whether the queued commands wait until earlier commands are applied, to become
     /// a larger batch. Call it after every input, because it times the commits.
     pub fn pace(&mut self, cx: &mut Context) -> bool {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         if let Some((_, begun_at)) = self.timed.take_if(|(index, _)| *index <= cx.committed()) {
             cx.pacing.note_round(begun_at, now);
         }
@@ -290,7 +290,7 @@ impl Proposals {
 
     /// Begins an attempt for the next request that has room in the window. A leader must be known.
     pub fn admit_next(&mut self, cx: &mut Context, takes_commands: bool) -> Option<Admitted> {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         if self.is_paused && !cx.leads() {
             return None;
         }
@@ -371,8 +371,8 @@ impl Proposals {
             let entries = group.iter().map(|(id, command)| (Some(*id), &command[..]));
             match cx.propose_all(entries) {
                 Ok(last) => {
-                    self.appended_at = cx.now.instant();
-                    self.timed.get_or_insert((last, cx.now.instant()));
+                    self.appended_at = cx.now.instant;
+                    self.timed.get_or_insert((last, cx.now.instant));
                 }
                 Err(failure) => {
                     group.iter().for_each(|(id, _)| self.finish(cx, *id, Err(failure.clone())));
@@ -402,7 +402,7 @@ impl Proposals {
             && bytes_of(&pending.request) >= RESULT_KEPT_FROM_BYTES
         {
             self.recent_results.truncate(RESULTS_KEPT - 1);
-            let expires_at = cx.now.instant() + RESULT_KEPT_FOR;
+            let expires_at = cx.now.instant + RESULT_KEPT_FOR;
             let answer = answer.clone();
             self.recent_results.push_front(RecentResult { fingerprint, answer, expires_at });
         }
@@ -434,7 +434,7 @@ impl Proposals {
     /// Takes the result that the leader or the log has for an attempt.
     fn deliver(&mut self, cx: &mut Context, id: AttemptId, result: Result<Answer, Failure>) {
         if let Some(attempt) = self.attempts.get(&id) {
-            self.window.note_delivered(cx.now.instant(), &attempt.slot);
+            self.window.note_delivered(cx.now.instant, &attempt.slot);
         }
         self.finish(cx, id, result);
     }
@@ -455,7 +455,7 @@ impl Proposals {
         id: AttemptId,
         result: Result<Answer, Failure>,
     ) {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         let Some(attempt) = self.attempts.get_mut(&id) else { return };
         match result {
             Ok(Answer::Declined) => {
@@ -537,7 +537,7 @@ impl Proposals {
     /// Notes that the leader was lost or replaced.
     pub fn note_leader(&mut self, cx: &mut Context, leader: Option<NodeId>) {
         self.is_paused = false;
-        self.leader_changed_at = cx.now.instant();
+        self.leader_changed_at = cx.now.instant;
         for pending in self.requests.values_mut() {
             pending.declined_at = None;
         }
@@ -571,7 +571,7 @@ impl Proposals {
 impl Proposals {
     /// Fails the requests that wait in vain; all requests if there can be no leader.
     pub fn tick(&mut self, cx: &mut Context, progress: &Progress, lost_quorum: Option<&Failure>) {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         self.is_paused = false;
         self.recent_results.retain(|result| now < result.expires_at);
 
@@ -649,7 +649,7 @@ impl Proposals {
         let is_late = |key: &Key| {
             let pending = &self.requests[key];
             let queued_at = pending.since.max(self.leader_changed_at);
-            pending.is_from_own_client() && cx.now.instant() >= queued_at + cx.refusal_timeout()
+            pending.is_from_own_client() && cx.now.instant >= queued_at + cx.refusal_timeout()
         };
         let late = self.commands.backlog().filter(is_late).collect();
 

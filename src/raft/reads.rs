@@ -67,7 +67,7 @@ impl Reads {
             return cx.answer(request_id, Err(failure));
         }
         self.count += 1;
-        self.queued.push(Read { request_id, since: cx.now.instant() });
+        self.queued.push(Read { request_id, since: cx.now.instant });
     }
 
     /// Issues all queued reads to raft-rs as one batch, and retries batches that raft-rs seems to
@@ -82,7 +82,7 @@ impl Reads {
         }
 
         let mut issued = std::mem::take(&mut self.issued);
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         for batch in issued.iter_mut().filter(|batch| batch.retry_at <= now) {
             self.attempt(cx, batch);
         }
@@ -121,7 +121,7 @@ impl Reads {
         let context = [cx.config.node.0, cx.config.boot, self.contexts];
         let context: Vec<u8> = context.iter().flat_map(|number| number.to_be_bytes()).collect();
         let pause_ticks = RETRY_TICKS << batch.attempts.len().min(RETRY_DOUBLINGS_MAX);
-        batch.retry_at = cx.now.instant() + pause_ticks * cx.config.tick;
+        batch.retry_at = cx.now.instant + pause_ticks * cx.config.tick;
         batch.attempts.push(context.clone());
         cx.raw.read_index(context);
     }
@@ -131,7 +131,7 @@ impl Reads {
         for state in states {
             let is_confirmed = |batch: &mut Batch| batch.attempts.contains(&state.request_ctx);
             for batch in self.issued.extract_if(.., is_confirmed) {
-                cx.pacing.note_round(batch.begun_at, cx.now.instant());
+                cx.pacing.note_round(batch.begun_at, cx.now.instant);
                 self.catching_up.get_or_insert((state.index, batch.begun_at));
                 self.confirmed.entry(state.index).or_default().extend(batch.reads);
             }
@@ -167,7 +167,7 @@ impl Reads {
         cancelled: &BTreeSet<RequestId>,
         lost_quorum: Option<&Failure>,
     ) {
-        let now = if lost_quorum.is_some() { Instant::MAX } else { cx.now.instant() };
+        let now = if lost_quorum.is_some() { Instant::MAX } else { cx.now.instant };
         let timeout = cx.outlasting_failover(cx.refusal_timeout());
         let mut expire = |reads: &mut Vec<Read>, expected_at: &dyn Fn(Instant) -> Instant| {
             let is_over = |read: &mut Read| {

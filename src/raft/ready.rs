@@ -125,7 +125,7 @@ impl Core {
 
         self.applying.committed =
             committed.last().map_or(self.applying.committed, |last| (last.index, last.term));
-        self.applying.note_applying(self.cx.now.instant(), last, bytes);
+        self.applying.note_applying(self.cx.now.instant, last, bytes);
         self.compaction.note_applying(last, bytes as u64, self.cx.config.flush_bytes);
         let output = Output::Apply { generation: self.applying.generation, entries: committed };
         self.writes.schedule_apply(&mut self.cx, output, last_change);

@@ -86,7 +86,7 @@ impl Core {
 
         if !commands.is_empty() {
             self.proposals.append(&mut self.cx, &commands);
-            self.notice.note_proposal(self.cx.now.instant(), has_forwarded);
+            self.notice.note_proposal(self.cx.now.instant, has_forwarded);
         }
     }
 

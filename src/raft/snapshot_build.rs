@@ -44,8 +44,7 @@ impl SnapshotBuild {
     /// `changed_at` is applied; otherwise the snapshot might not include that follower.
     pub fn start_if_needed(&mut self, cx: &mut Context, changed_at: Index) {
         self.is_needed |= cx.raw.store().take_snapshot_wanted();
-        let may_start =
-            cx.leads() && cx.applied() >= changed_at && self.retry_at <= cx.now.instant();
+        let may_start = cx.leads() && cx.applied() >= changed_at && self.retry_at <= cx.now.instant;
         if self.is_needed && may_start {
             self.is_needed = false;
             self.start(cx);
@@ -64,7 +63,7 @@ impl SnapshotBuild {
     pub fn kept_index(&self, cx: &Context, compaction: &Compaction) -> Index {
         let budget = cx.config.pin_bytes_max.max(compaction.state_bytes);
         match self.kept {
-            Some((index, until)) if cx.now.instant() < until && compaction.log_bytes < budget => {
+            Some((index, until)) if cx.now.instant < until && compaction.log_bytes < budget => {
                 index
             }
             _ => Index::MAX,
@@ -86,7 +85,7 @@ impl SnapshotBuild {
         }
         self.is_running = false;
         if let Some((_, until)) = &mut self.kept {
-            *until = cx.now.instant() + cx.config.lease;
+            *until = cx.now.instant + cx.config.lease;
         }
         let index = offer.meta.index;
         let current = &mut cx.raw.mut_store().offering.offer;
@@ -101,7 +100,7 @@ impl SnapshotBuild {
     pub fn note_failed(&mut self, cx: &mut Context, reason: &str) {
         self.is_running = false;
         self.kept = None;
-        self.retry_at = cx.now.instant() + BUILD_RETRY_PAUSE;
+        self.retry_at = cx.now.instant + BUILD_RETRY_PAUSE;
         slog::error!(cx.logger, "no snapshot could be built"; "error" => reason);
         for request_id in std::mem::take(&mut self.requests) {
             let message = format!("no snapshot could be built: {reason}");

@@ -67,7 +67,7 @@ impl SnapshotProgress {
     /// every receiver that has a pin.
     pub fn begin_to_lead(&mut self, cx: &mut Context) {
         for pin in self.pins.iter().filter(|pin| pin.snapshot.is_some()) {
-            let heard_at = Some(cx.now.instant());
+            let heard_at = Some(cx.now.instant);
             let receiver = Receiver { heard_at, is_pulling: true, ..Receiver::default() };
             self.receivers.insert(pin.receiver, receiver);
         }
@@ -81,7 +81,7 @@ impl SnapshotProgress {
 
     /// Updates the receivers that get no offer when raft-rs asks the log for a snapshot.
     fn update_offers(&self, cx: &mut Context) {
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         let busy = self.receivers.iter().filter(|(_, receiver)| !receiver.accepts_offers(now));
         cx.raw.mut_store().offering.busy = busy.map(|(node, _)| *node).collect();
     }
@@ -98,7 +98,7 @@ impl SnapshotProgress {
         let id = offer.filter(|offer| offer.meta.index == index).map(|offer| offer.meta.id);
         slog::info!(cx.logger, "offered a snapshot"; "receiver" => to.0, "index" => index,
             "snapshot" => id.map(|id| id.to_string()));
-        self.receivers.entry(to).or_default().heard_at = Some(cx.now.instant());
+        self.receivers.entry(to).or_default().heard_at = Some(cx.now.instant);
         // A pin that names a snapshot changes only when the receiver reports, because the receiver
         // may still pull that snapshot.
         let is_pinned = self.pins.iter().any(|pin| pin.receiver == to && pin.snapshot.is_some());
@@ -122,7 +122,7 @@ impl SnapshotProgress {
             return self.end_offer(cx, from, SnapshotStatus::Failure);
         }
         let receiver = self.receivers.entry(from).or_default();
-        receiver.heard_at = Some(cx.now.instant());
+        receiver.heard_at = Some(cx.now.instant);
         receiver.is_pulling = true;
         self.update_offers(cx);
         self.set_pin(cx, from, index, (id, source));
@@ -139,7 +139,7 @@ impl SnapshotProgress {
         } else {
             // The cause of the failure probably persists, so the backoff grows.
             receiver.pause = (2 * receiver.pause).clamp(OFFER_PAUSE_MIN, OFFER_PAUSE_MAX);
-            receiver.paused_until = cx.now.instant() + receiver.pause;
+            receiver.paused_until = cx.now.instant + receiver.pause;
         }
         // If the report is about a snapshot that raft-rs does not wait for, the receiver has
         // discarded the newer offer, and needs it again.
@@ -181,7 +181,7 @@ impl SnapshotProgress {
 
     /// Ends offers whose receivers timed out, and releases pins that are not needed.
     pub fn tick(&mut self, cx: &mut Context, membership: &Membership, compaction: &Compaction) {
-        let is_silent = |heard_at| heard_at + cx.config.lease <= cx.now.instant();
+        let is_silent = |heard_at| heard_at + cx.config.lease <= cx.now.instant;
         let silent = self.receivers.iter().filter(|(_, peer)| peer.heard_at.is_some_and(is_silent));
         for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
             slog::info!(cx.logger, "a receiver timed out"; "receiver" => node.0);
@@ -220,7 +220,7 @@ impl SnapshotProgress {
         command: Command,
     ) -> bool {
         let receiver = self.receivers.entry(receiver).or_default();
-        let now = cx.now.instant();
+        let now = cx.now.instant;
         let is_too_early = |(at, index)| at + interval > now || index > cx.applied();
         if receiver.pin_proposed.is_some_and(is_too_early) {
             return false;
@@ -252,9 +252,7 @@ impl SnapshotProgress {
             let has_entries = cx.progress(node).is_some_and(|peer| peer.matched >= pin.index);
             let reason = if has_entries && membership.is_caught_up(cx, node) {
                 "its receiver caught up"
-            } else if !is_pulling
-                && pin.renewed_ms + cx.config.pin_age_max.as_millis() as u64 <= cx.commit_time()
-            {
+            } else if !is_pulling && pin.renewed_at + cx.config.pin_age_max <= cx.commit_time() {
                 "it was not renewed"
             } else if is_over_budget && Some(pin.index) == blocking {
                 "the log it keeps is over the budget"

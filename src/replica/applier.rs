@@ -192,7 +192,7 @@ impl<S: Storage> Applier<S> {
             pins: pins.then(|| state.pins()),
             nodes: nodes.then(|| state.nodes()),
             time: state.time(),
-            unconfirmed_ms: state.clock_unconfirmed_ms(),
+            unconfirmed: state.clock_unconfirmed(),
         };
         Ok(ApplyOutput { report, digests, written_versions, starts_work, purged, replaced: None })
     }
@@ -263,7 +263,7 @@ impl<S: Storage> Applier<S> {
             pins: state.pins(),
             nodes: state.nodes(),
             time: state.time(),
-            unconfirmed_ms: state.clock_unconfirmed_ms(),
+            unconfirmed: state.clock_unconfirmed(),
         });
         self.cache = MetaCache::default();
         let replaced =

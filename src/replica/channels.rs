@@ -4,14 +4,16 @@
 //! connection, the node is *unreachable*, which is one problem and not two.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-use ratoon_model::limits::CHANNEL_DOWN_MS;
+use ratoon_api::parse::milliseconds;
+use ratoon_model::limits::CHANNEL_DOWN_AFTER;
 use ratoon_model::proto::v1::PeerChannel;
 use ratoon_model::proto::v1::peer_channel::{Kind, State};
-use ratoon_model::types::{ChannelProblem, ConnectionSample, NodeId, Traffic};
+use ratoon_model::types::{ChannelProblem, ConnectionSample, Instant, NodeId, Traffic};
 
 /// Packet loss and rates are averages over this time.
-const WINDOW_MS: u64 = 5_000;
+const WINDOW: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct ChannelSample {
@@ -43,23 +45,23 @@ struct Meter {
     /// Why the channel has no connection; `None` while it has one.
     problem: Option<ChannelProblem>,
     /// When the channel last got or lost its connection.
-    changed_ms: u64,
+    changed_at: Instant,
     round_trip_us: u64,
     /// The traffic of each connection at the last sample.
     counted: BTreeMap<u64, Traffic>,
     /// The traffic of all connections, including closed connections, at each sample in the window.
     /// Never empty.
-    totals: VecDeque<(u64, Traffic)>,
+    totals: VecDeque<(Instant, Traffic)>,
 }
 
 impl PeerChannels {
-    pub fn new(peer: NodeId, now_ms: u64) -> Self {
-        PeerChannels { peer, raft: Meter::new(now_ms), bulk: Meter::new(now_ms) }
+    pub fn new(peer: NodeId, now: Instant) -> Self {
+        PeerChannels { peer, raft: Meter::new(now), bulk: Meter::new(now) }
     }
 
-    pub fn handle_samples(&mut self, now_ms: u64, raft: ChannelSample, bulk: ChannelSample) {
-        self.raft.add(now_ms, raft);
-        self.bulk.add(now_ms, bulk);
+    pub fn handle_samples(&mut self, now: Instant, raft: ChannelSample, bulk: ChannelSample) {
+        self.raft.add(now, raft);
+        self.bulk.add(now, bulk);
     }
 
     /// Returns the state of both channels at the last sample.
@@ -75,18 +77,18 @@ impl PeerChannels {
 }
 
 impl Meter {
-    fn new(now_ms: u64) -> Self {
+    fn new(now: Instant) -> Self {
         Meter {
             address: String::new(),
             problem: None,
-            changed_ms: now_ms,
+            changed_at: now,
             round_trip_us: 0,
             counted: BTreeMap::new(),
-            totals: VecDeque::from([(now_ms, Traffic::default())]),
+            totals: VecDeque::from([(now, Traffic::default())]),
         }
     }
 
-    fn add(&mut self, now_ms: u64, sample: ChannelSample) {
+    fn add(&mut self, now: Instant, sample: ChannelSample) {
         let was_up = self.problem.is_none();
         self.problem = match sample.dialled {
             Dialled::Up => None,
@@ -95,13 +97,13 @@ impl Meter {
             }
         };
         if was_up != self.problem.is_none() {
-            self.changed_ms = now_ms;
+            self.changed_at = now;
         }
         self.address = sample.address;
-        self.count(now_ms, &sample.connections);
+        self.count(now, &sample.connections);
     }
 
-    fn count(&mut self, now_ms: u64, connections: &[ConnectionSample]) {
+    fn count(&mut self, now: Instant, connections: &[ConnectionSample]) {
         let (_, mut total) = self.newest();
         let mut busiest = (0, 0);
         for connection in connections {
@@ -113,16 +115,16 @@ impl Meter {
         }
         (_, self.round_trip_us) = busiest;
         self.counted = connections.iter().map(|sample| (sample.id, sample.traffic)).collect();
-        self.totals.push_back((now_ms, total));
-        self.totals.retain(|(sampled_ms, _)| sampled_ms + WINDOW_MS >= now_ms);
+        self.totals.push_back((now, total));
+        self.totals.retain(|(sampled_at, _)| *sampled_at + WINDOW >= now);
     }
 
-    fn newest(&self) -> (u64, Traffic) {
+    fn newest(&self) -> (Instant, Traffic) {
         *self.totals.back().expect("the newest sample is kept")
     }
 
     fn is_settled(&self) -> bool {
-        self.changed_ms + CHANNEL_DOWN_MS <= self.newest().0
+        self.changed_at + CHANNEL_DOWN_AFTER <= self.newest().0
     }
 
     /// Returns the state of this channel, given the `other` channel. When a node stops or starts,
@@ -138,10 +140,11 @@ impl Meter {
     }
 
     fn figures(&self) -> PeerChannel {
-        let (began_ms, first) = self.totals[0];
-        let (ended_ms, last) = self.newest();
+        let (began, first) = self.totals[0];
+        let (ended, last) = self.newest();
         let recent = last.since(first);
-        let per_second = |bytes: u64| (bytes * 1000).checked_div(ended_ms - began_ms).unwrap_or(0);
+        let per_second =
+            |bytes: u64| (bytes * 1000).checked_div(milliseconds(ended - began)).unwrap_or(0);
         let problem = self.problem.clone().unwrap_or_else(|| ChannelProblem::new(""));
         PeerChannel {
             address: self.address.clone(),
@@ -170,11 +173,15 @@ mod tests {
 
     /// The states that the bulk channel passes through in 30 s. `are_up`: Raft and bulk at a time.
     fn bulk_states(are_up: impl Fn(u64) -> (bool, bool)) -> Vec<State> {
-        let mut channels = PeerChannels::new(NodeId(2), 0);
+        let mut channels = PeerChannels::new(NodeId(2), Instant::ZERO);
         let mut states = Vec::new();
         for now_ms in (0..60).map(|step| step * SAMPLE_MS) {
             let (raft, bulk) = are_up(now_ms);
-            channels.handle_samples(now_ms, sample(raft, Vec::new()), sample(bulk, Vec::new()));
+            channels.handle_samples(
+                Instant::from_millis(now_ms),
+                sample(raft, Vec::new()),
+                sample(bulk, Vec::new()),
+            );
             states.push(channels.status()[1].state());
         }
         states.dedup();
@@ -183,21 +190,20 @@ mod tests {
 
     #[test]
     fn a_channel_that_fails_alone_is_blocked_until_it_works_again() {
-        let states = bulk_states(|now_ms| (true, !(5_000..10_000).contains(&now_ms)));
+        let states = bulk_states(|now| (true, !(5_000..10_000).contains(&now)));
         assert_eq!(states, [State::Up, State::Connecting, State::Blocked, State::Up]);
     }
 
     #[test]
     fn a_short_break_is_no_failure() {
-        let states = bulk_states(|now_ms| (true, !(5_000..8_000).contains(&now_ms)));
+        let states = bulk_states(|now| (true, !(5_000..8_000).contains(&now)));
         assert_eq!(states, [State::Up, State::Connecting, State::Up]);
     }
 
     #[test]
     fn a_node_that_stops_and_starts_is_never_taken_for_a_blocked_channel() {
-        let states = bulk_states(|now_ms| {
-            (!(7_000..20_000).contains(&now_ms), !(5_000..22_500).contains(&now_ms))
-        });
+        let states =
+            bulk_states(|now| (!(7_000..20_000).contains(&now), !(5_000..22_500).contains(&now)));
         assert!(states.contains(&State::Unreachable) && !states.contains(&State::Blocked));
     }
 
@@ -214,13 +220,13 @@ mod tests {
                 lost_packets,
             },
         };
-        let mut channels = PeerChannels::new(NodeId(2), 0);
+        let mut channels = PeerChannels::new(NodeId(2), Instant::ZERO);
         for step in 1..=40 {
             // One lost many packets long ago. The other is replaced in each step, and loses 4%.
             let connections = vec![connection(0, step, 90), connection(step, 1, 4)];
             let raft = sample(true, Vec::new());
             let bulk = sample(true, connections);
-            channels.handle_samples(step * SAMPLE_MS, raft, bulk);
+            channels.handle_samples(Instant::from_millis(step * SAMPLE_MS), raft, bulk);
         }
         let [raft, bulk] = channels.status();
         assert_eq!((bulk.sent_bytes_per_second, bulk.round_trip_us), (4_000, 50_000));

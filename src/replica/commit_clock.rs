@@ -1,7 +1,7 @@
 //! Estimates the cluster's current commit time.
 
 use parking_lot::Mutex;
-use ratoon_model::types::{CommitTime, Now};
+use ratoon_model::types::{CommitTime, Instant, Now};
 use ratoon_raft::Input;
 
 /// Continues the clocks of the replicated state with this machine's monotonic clock. The wall-clock
@@ -15,13 +15,13 @@ struct Reading {
     /// The commit time of an entry.
     time: CommitTime,
     /// When this node applied it, by the monotonic clock.
-    applied_ms: u64,
+    applied_at: Instant,
 }
 
 impl CommitClock {
     /// Starts the clock at `time`, the commit time of the last entry in the state.
     pub fn new(time: CommitTime, now: Now) -> Self {
-        let reading = Reading { time, applied_ms: now.monotonic_ms };
+        let reading = Reading { time, applied_at: now.instant };
         CommitClock { newest: Mutex::new(reading) }
     }
 
@@ -34,8 +34,8 @@ impl CommitClock {
             _ => return,
         };
         let mut newest = self.newest.lock();
-        if is_new_state || time.monotonic_ms >= newest.time.monotonic_ms {
-            *newest = Reading { time: *time, applied_ms: now.monotonic_ms };
+        if is_new_state || time.monotonic >= newest.time.monotonic {
+            *newest = Reading { time: *time, applied_at: now.instant };
         }
     }
 
@@ -43,16 +43,21 @@ impl CommitClock {
     /// that the last entry took, and after a restart by the time since the last entry.
     pub fn now(&self, now: Now) -> CommitTime {
         let newest = *self.newest.lock();
-        newest.time.after(now.monotonic_ms.saturating_sub(newest.applied_ms))
+        newest.time.after(now.instant - newest.applied_at)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use ratoon_model::types::ClusterTime;
+    use ratoon_model::types::UnixTime;
+
     use super::*;
 
     fn at(monotonic_ms: u64, unix_ms: u64) -> Now {
-        Now { monotonic_ms, unix_ms }
+        Now { instant: Instant::from_millis(monotonic_ms), unix: UnixTime::from_millis(unix_ms) }
     }
 
     fn applied(time: CommitTime) -> Input {
@@ -63,20 +68,24 @@ mod tests {
             pins: None,
             nodes: None,
             time,
-            unconfirmed_ms: 0,
+            unconfirmed: Duration::ZERO,
         }
     }
 
     #[test]
     fn commit_time_goes_on_whatever_the_clock_of_the_machine_shows() {
-        let clock = CommitClock::new(CommitTime::new(100), at(0, 0));
-        clock.note(&applied(CommitTime::new(3_000)), at(10, 0));
+        let clock = CommitClock::new(CommitTime::new(UnixTime::from_millis(100)), at(0, 0));
+        clock.note(&applied(CommitTime::new(UnixTime::from_millis(3_000))), at(10, 0));
         // An older entry must not set the clock back.
-        clock.note(&applied(CommitTime::new(2_000)), at(12, 0));
-        assert_eq!(clock.now(at(15, 9_000)), CommitTime::new(3_005));
+        clock.note(&applied(CommitTime::new(UnixTime::from_millis(2_000))), at(12, 0));
+        assert_eq!(clock.now(at(15, 9_000)), CommitTime::new(UnixTime::from_millis(3_005)));
         // A step of the wall-clock time does set it back.
-        let back = CommitTime { monotonic_ms: 3_010, assumed_ms: 3_010, unix_ms: 500 };
+        let back = CommitTime {
+            monotonic: ClusterTime::from_millis(3_010),
+            assumed: ClusterTime::from_millis(3_010),
+            unix: UnixTime::from_millis(500),
+        };
         clock.note(&applied(back), at(20, 9_000));
-        assert_eq!(clock.now(at(21, 0)).unix_ms, 501);
+        assert_eq!(clock.now(at(21, 0)).unix.as_millis(), 501);
     }
 }

@@ -1,10 +1,13 @@
 //! Reconnect logic: decides when and where a node redials a peer. It opens no connection itself.
 
+use std::time::Duration;
+
 use ratoon_api::backoff::Backoff;
-use ratoon_model::limits::{RECONNECT_MS_MAX, RECONNECT_MS_MIN};
+use ratoon_api::parse::milliseconds;
+use ratoon_model::limits::{RECONNECT_MAX, RECONNECT_MIN};
 
 /// A connection attempt that has lasted longer than this resets the backoff.
-const STABLE_MS: u64 = 2 * RECONNECT_MS_MAX;
+const STABLE_AFTER: Duration = RECONNECT_MAX.saturating_mul(2);
 
 /// The reconnect state for one peer. In its methods, `known` is always the peer's address in the
 /// `AddressBook`.
@@ -16,7 +19,7 @@ pub struct Dialler {
 
 impl Default for Dialler {
     fn default() -> Self {
-        Dialler { heard_at: None, backoff: Backoff::new(RECONNECT_MS_MIN, RECONNECT_MS_MAX) }
+        Dialler { heard_at: None, backoff: Backoff::new(RECONNECT_MIN, RECONNECT_MAX) }
     }
 }
 
@@ -41,17 +44,17 @@ impl Dialler {
         self.heard_at.take().unwrap_or_else(|| known.to_owned())
     }
 
-    /// The pause after an attempt that has ended after `lasted_ms`, with or without a connection.
+    /// The pause after an attempt that has `lasted` this long, with or without a connection.
     ///
     /// `draw` returns a random number up to its argument, as jitter, so that nodes that lost each
     /// other at the same time do not dial in lockstep.
-    pub fn pause_ms(&mut self, lasted_ms: u64, draw: impl FnOnce(u64) -> u64) -> u64 {
-        if lasted_ms > STABLE_MS {
+    pub fn pause(&mut self, lasted: Duration, draw: impl FnOnce(u64) -> u64) -> Duration {
+        if lasted > STABLE_AFTER {
             self.backoff.reset();
         }
-        let longest_ms = self.backoff.next_ms();
+        let longest_ms = milliseconds(self.backoff.next_pause());
         let shortest_ms = longest_ms / 2;
-        shortest_ms + draw(longest_ms - shortest_ms)
+        Duration::from_millis(shortest_ms + draw(longest_ms - shortest_ms))
     }
 }
 
@@ -72,9 +75,12 @@ mod tests {
     #[test]
     fn pauses_grow_until_a_connection_has_lasted() {
         let mut dialler = Dialler::default();
-        let longest = [(); 7].map(|()| dialler.pause_ms(STABLE_MS, |most| most));
-        assert_eq!(longest, [50, 100, 200, 400, 800, 1_000, 1_000]);
-        assert_eq!(dialler.pause_ms(0, |_| 0), 500);
-        assert_eq!(dialler.pause_ms(STABLE_MS + 1, |most| most), 50);
+        let longest = [(); 7].map(|()| dialler.pause(STABLE_AFTER, |most| most));
+        assert_eq!(longest, [50, 100, 200, 400, 800, 1_000, 1_000].map(Duration::from_millis));
+        assert_eq!(dialler.pause(Duration::ZERO, |_| 0), Duration::from_millis(500));
+        assert_eq!(
+            dialler.pause(STABLE_AFTER + Duration::from_millis(1), |most| most),
+            Duration::from_millis(50)
+        );
     }
 }

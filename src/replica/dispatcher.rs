@@ -79,7 +79,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
         let frame = |body: envelope::Body| Envelope {
             body: Some(body),
             embedded: None,
-            sent_unix_ms: now.unix_ms,
+            sent_unix_ms: now.unix.as_millis(),
             spare_disk_bytes: 0,
             mark: None,
             sync_ms: None,
@@ -161,7 +161,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
             }
             Output::Refilled => runtime.start(Task::EndRefill),
             Output::Pins(pins) => {
-                self.snapshots.set_pins(&pins, now.instant());
+                self.snapshots.set_pins(&pins, now.instant);
                 runtime.start(Task::RetainSnapshots)
             }
             Output::Nodes(nodes) => self.take_nodes(nodes, runtime),

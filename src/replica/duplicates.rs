@@ -4,15 +4,17 @@
 //! process to identify itself when a node connects from a second address. A process that has moved
 //! leaves a connection that no longer responds.
 
-use ratoon_model::types::{Code, Failure, NodeId};
+use std::time::Duration;
+
+use ratoon_model::types::{Code, Failure, Instant, NodeId, UnixTime};
 
 /// Peers may see connections that arrive within this time in different orders.
-const RACE_MS: u64 = 2_000;
+const RACE_WINDOW: Duration = Duration::from_secs(2);
 
 /// Identifies one run of a node. The id of the older process compares as smaller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ProcessId {
-    pub started_unix_ms: u64,
+    pub started_at: UnixTime,
     pub random: u64,
 }
 
@@ -22,7 +24,7 @@ pub struct Claim {
     /// The process behind the connection; `None` if it did not respond.
     pub process: Option<ProcessId>,
     /// When the connection arrived, by the monotonic clock of the peer that decides.
-    pub arrived_ms: u64,
+    pub arrived_at: Instant,
 }
 
 /// What a peer does about two connections of one node from different addresses.
@@ -40,20 +42,23 @@ pub enum ClaimVerdict {
 
 impl ProcessId {
     pub fn encode(self) -> [u8; 16] {
-        (u128::from(self.started_unix_ms) << 64 | u128::from(self.random)).to_be_bytes()
+        (u128::from(self.started_at.as_millis()) << 64 | u128::from(self.random)).to_be_bytes()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<ProcessId> {
         let number = u128::from_be_bytes(bytes.try_into().ok()?);
-        Some(ProcessId { started_unix_ms: (number >> 64) as u64, random: number as u64 })
+        Some(ProcessId {
+            started_at: UnixTime::from_millis((number >> 64) as u64),
+            random: number as u64,
+        })
     }
 }
 
 /// Decides which of two processes stays. The process that was connected first stays, because it may
-/// have acknowledged entries that the other process lacks. If both connected within `RACE_MS`, the
+/// have acknowledged entries that the other process lacks. If both connected within `RACE_WINDOW`, the
 /// older process stays, so that all peers refuse the same process.
 pub fn judge_claims(earlier: Claim, later: Claim) -> ClaimVerdict {
-    let is_race = later.arrived_ms.saturating_sub(earlier.arrived_ms) < RACE_MS;
+    let is_race = later.arrived_at - earlier.arrived_at < RACE_WINDOW;
     match (earlier.process, later.process) {
         (None, _) => ClaimVerdict::NoConflict,
         (Some(_), None) => ClaimVerdict::LaterUnidentified,
@@ -78,35 +83,44 @@ pub fn duplicate_refused(node: NodeId, address: &str) -> Failure {
 mod tests {
     use super::*;
 
-    const OLD: ProcessId = ProcessId { started_unix_ms: 1_000, random: 9 };
-    const YOUNG: ProcessId = ProcessId { started_unix_ms: 1_001, random: 2 };
+    const OLD: ProcessId = ProcessId { started_at: UnixTime::from_millis(1_000), random: 9 };
+    const YOUNG: ProcessId = ProcessId { started_at: UnixTime::from_millis(1_001), random: 2 };
 
-    fn judge(earlier: Option<ProcessId>, later: Option<ProcessId>, gap_ms: u64) -> ClaimVerdict {
+    fn judge(earlier: Option<ProcessId>, later: Option<ProcessId>, gap: Duration) -> ClaimVerdict {
         judge_claims(
-            Claim { process: earlier, arrived_ms: 500 },
-            Claim { process: later, arrived_ms: 500 + gap_ms },
+            Claim { process: earlier, arrived_at: Instant::from_millis(500) },
+            Claim { process: later, arrived_at: Instant::from_millis(500) + gap },
         )
     }
 
     #[test]
     fn a_node_that_has_moved_or_has_two_addresses_is_no_duplicate() {
         for (earlier, later) in [(None, Some(YOUNG)), (None, None), (Some(OLD), Some(OLD))] {
-            assert_eq!(judge(earlier, later, RACE_MS), ClaimVerdict::NoConflict);
+            assert_eq!(judge(earlier, later, RACE_WINDOW), ClaimVerdict::NoConflict);
         }
     }
 
     #[test]
     fn an_established_process_stays_even_if_the_newcomer_is_older() {
         for (earlier, later) in [(OLD, YOUNG), (YOUNG, OLD)] {
-            assert_eq!(judge(Some(earlier), Some(later), RACE_MS), ClaimVerdict::LaterIsDuplicate);
+            assert_eq!(
+                judge(Some(earlier), Some(later), RACE_WINDOW),
+                ClaimVerdict::LaterIsDuplicate
+            );
         }
-        assert_eq!(judge(Some(OLD), None, RACE_MS), ClaimVerdict::LaterUnidentified);
+        assert_eq!(judge(Some(OLD), None, RACE_WINDOW), ClaimVerdict::LaterUnidentified);
     }
 
     #[test]
     fn peers_that_see_a_race_in_different_orders_refuse_the_same_process() {
-        assert_eq!(judge(Some(OLD), Some(YOUNG), RACE_MS - 1), ClaimVerdict::LaterIsDuplicate);
-        assert_eq!(judge(Some(YOUNG), Some(OLD), RACE_MS - 1), ClaimVerdict::EarlierIsDuplicate);
+        assert_eq!(
+            judge(Some(OLD), Some(YOUNG), RACE_WINDOW - Duration::from_millis(1)),
+            ClaimVerdict::LaterIsDuplicate
+        );
+        assert_eq!(
+            judge(Some(YOUNG), Some(OLD), RACE_WINDOW - Duration::from_millis(1)),
+            ClaimVerdict::EarlierIsDuplicate
+        );
     }
 
     #[test]

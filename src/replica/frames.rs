@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_model::codec::DecodeError;
 use ratoon_model::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
-use ratoon_model::types::{Index, NodeId, SnapshotId};
+use ratoon_model::types::{Index, NodeId, SnapshotId, UnixTime};
 use ratoon_raft::{Input, PeerReport};
 use ratoon_snapshot::EmbeddedSnapshot;
 
@@ -36,7 +36,7 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
             let report = PeerReport {
-                sent_unix_ms: frame.sent_unix_ms,
+                sent_at: UnixTime::from_millis(frame.sent_unix_ms),
                 clock_ahead_ms: frame.clock_ahead_ms,
                 spare_disk_bytes: frame.spare_disk_bytes,
                 sync_latency: frame.sync_ms.map(Duration::from_millis),

@@ -6,10 +6,11 @@
 //! progress, and show it while the node is unreachable.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, NodeStatus, Transfer};
-use ratoon_model::types::{Node, NodeId, Now, Pin, ShownDuration};
+use ratoon_model::types::{Instant, Node, NodeId, Now, Pin, ShownDuration, UnixTime};
 use ratoon_snapshot::TransferState;
 use ratoon_snapshot::proto::{PullCounters, RateMeter};
 use ratoon_store::{StateError, read};
@@ -36,7 +37,7 @@ enum Phase {
     NotBegun,
     Fetching,
     Finished {
-        unix_ms: u64,
+        at: UnixTime,
     },
 }
 
@@ -110,7 +111,7 @@ impl PackProgress {
         }
         self.total_bytes = total_bytes;
         if !is_joining {
-            self.phase = Phase::Finished { unix_ms: now.unix_ms };
+            self.phase = Phase::Finished { at: now.unix };
         }
     }
 
@@ -122,7 +123,7 @@ impl PackProgress {
                 self.counters.resumed_from = self.done_bytes;
             }
             self.counters.received += bytes;
-            self.rate.add(now.instant(), bytes);
+            self.rate.add(now.instant, bytes);
             self.stall_reason.clear();
         }
     }
@@ -154,11 +155,11 @@ impl PackProgress {
                 transfer.finished_unix_ms = 0;
                 // Packs may have been deleted since they were fetched.
                 transfer.done_bytes += self.done_bytes.min(self.total_bytes);
-                transfer.bytes_per_second = self.rate.bytes_per_second(now.instant());
+                transfer.bytes_per_second = self.rate.bytes_per_second(now.instant);
                 transfer.stall_reason.clone_from(&self.stall_reason);
             }
-            Phase::Finished { unix_ms } if transfer.started_unix_ms <= unix_ms => {
-                transfer.finished_unix_ms = unix_ms;
+            Phase::Finished { at } if transfer.started_unix_ms <= at.as_millis() => {
+                transfer.finished_unix_ms = at.as_millis();
                 transfer.done_bytes += self.total_bytes;
             }
             // A later snapshot is not part of the join.
@@ -190,7 +191,7 @@ pub fn add_awaited_packs(transfer: &mut Transfer, pack_bytes: u64) {
 pub struct SeenTransfers {
     /// The transfers by the id of their receiver, with the time of the report by the monotonic
     /// clock.
-    reports: BTreeMap<u64, (u64, Vec<Transfer>)>,
+    reports: BTreeMap<u64, (Instant, Vec<Transfer>)>,
 }
 
 impl SeenTransfers {
@@ -213,10 +214,10 @@ impl SeenTransfers {
             if unfinished.is_empty() {
                 self.reports.remove(&status.id);
             } else {
-                self.reports.insert(status.id, (now.monotonic_ms, unfinished));
+                self.reports.insert(status.id, (now.instant, unfinished));
             }
-        } else if let Some((seen_ms, transfers)) = self.reports.get(&status.id) {
-            let age = ShownDuration(now.monotonic_ms.saturating_sub(*seen_ms) / 1_000 * 1_000);
+        } else if let Some((seen_at, transfers)) = self.reports.get(&status.id) {
+            let age = ShownDuration(Duration::from_secs((now.instant - *seen_at).as_secs()));
             status.transfers = transfers.clone();
             for transfer in &mut status.transfers {
                 transfer.bytes_per_second = 0;
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     fn at(ms: u64) -> Now {
-        Now { monotonic_ms: ms, unix_ms: ms }
+        Now { instant: Instant::from_millis(ms), unix: UnixTime::from_millis(ms) }
     }
 
     /// An installed snapshot of 100 bytes, with the packs.

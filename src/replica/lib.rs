@@ -47,7 +47,7 @@ pub use load::{Collected, LoadMeter};
 pub use log_writer::{LogJob, LogOutput, LogWriter};
 pub use membership_watch::{MembershipWatch, Question};
 pub use offers::{PrepareError, Snapshots};
-pub use readiness::{Probes, Readiness, data_age_ms};
+pub use readiness::{Probes, Readiness, data_age};
 pub use seeds::{SeedKeeper, Seeds};
 pub use state_view::StateView;
 pub use tasks::Task;

@@ -1,16 +1,21 @@
 //! Measures whether clients keep a cluster busy, and counts what its garbage collection has done.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
+use ratoon_model::types::Instant;
+
 /// With more requests per second than this, the cluster is busy.
 const BUSY_RATE: u64 = 80;
-/// The rate of requests is measured over at least this time, ms.
-const WINDOW_MS: u64 = 250;
+/// The rate of requests is measured over at least this time.
+const WINDOW: Duration = Duration::from_millis(250);
 
 /// Measures whether a cluster has work other than its replications and its garbage collection.
 #[derive(Default)]
 pub struct LoadMeter {
     is_busy: bool,
     /// When the current measurement began, and the activity of clients then.
-    window: Option<(u64, u64)>,
+    window: Option<(Instant, u64)>,
     /// The part of all activity that these jobs have caused.
     of_jobs: u64,
 }
@@ -24,12 +29,14 @@ impl LoadMeter {
 
     /// Whether clients keep the cluster busy, given `Host::activity`. Call it often: the result is
     /// the average since the last measurement.
-    pub fn is_busy(&mut self, now_ms: u64, activity: u64) -> bool {
+    pub fn is_busy(&mut self, now: Instant, activity: u64) -> bool {
         let of_clients = activity.saturating_sub(self.of_jobs);
-        let (began_ms, before) = *self.window.get_or_insert((now_ms, of_clients));
-        if let Some(passed_ms @ WINDOW_MS..) = now_ms.checked_sub(began_ms) {
-            self.is_busy = of_clients.saturating_sub(before) * 1000 > BUSY_RATE * passed_ms;
-            self.window = Some((now_ms, of_clients));
+        let (began, before) = *self.window.get_or_insert((now, of_clients));
+        let passed = now - began;
+        if passed >= WINDOW {
+            self.is_busy =
+                of_clients.saturating_sub(before) * 1000 > BUSY_RATE * milliseconds(passed);
+            self.window = Some((now, of_clients));
         }
         self.is_busy
     }
@@ -61,10 +68,10 @@ mod tests {
     #[test]
     fn requests_of_clients_make_a_cluster_busy_and_proposals_of_jobs_do_not() {
         let mut meter = LoadMeter::default();
-        assert!(!meter.is_busy(0, 0));
-        assert!(!meter.is_busy(100, 100), "the window is too short");
-        assert!(meter.is_busy(1_000, 100));
+        assert!(!meter.is_busy(Instant::ZERO, 0));
+        assert!(!meter.is_busy(Instant::from_millis(100), 100), "the window is too short");
+        assert!(meter.is_busy(Instant::from_millis(1_000), 100));
         (0..500).for_each(|_| meter.note_job_proposal());
-        assert!(!meter.is_busy(2_000, 1_110));
+        assert!(!meter.is_busy(Instant::from_millis(2_000), 1_110));
     }
 }

@@ -2,21 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_model::codec;
-use ratoon_model::types::{Code, Command, Failure, MembershipChange, Node, NodeId, Request, Role};
+use ratoon_model::types::{
+    Code, Command, Failure, Instant, MembershipChange, Node, NodeId, Request, Role,
+};
 use ratoon_raft::{ClientRequest, Condition, RaftStatus};
 
 use super::AddressBook;
 
 /// Interval at which a node checks whether it must ask another node about its membership.
-const CHECK_MS: u64 = 500;
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause after a response, in which the leader's first message or the new list of nodes should
 /// arrive.
-const ANSWERED_MS: u64 = 2_000;
+const ANSWERED_PAUSE: Duration = Duration::from_secs(2);
 /// A node that has known no leader for this long asks the others where they are, and whether it was
 /// removed.
-const LEADERLESS_MS: u64 = 5_000;
+const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 
 /// A question of this node to the cluster.
 #[derive(Clone, PartialEq, Debug)]
@@ -33,7 +36,7 @@ pub enum Question {
 pub struct MembershipWatch {
     node: NodeId,
     addresses: Arc<AddressBook>,
-    led_at_ms: u64,
+    led_at: Instant,
     attempts: usize,
     /// Whether the last question was a proposal of this node's addresses.
     has_proposed: bool,
@@ -42,11 +45,11 @@ pub struct MembershipWatch {
 }
 
 impl MembershipWatch {
-    pub fn new(node: NodeId, addresses: Arc<AddressBook>, now_ms: u64) -> Self {
+    pub fn new(node: NodeId, addresses: Arc<AddressBook>, now: Instant) -> Self {
         MembershipWatch {
             node,
             addresses,
-            led_at_ms: now_ms,
+            led_at: now,
             attempts: 0,
             has_proposed: false,
             is_exchanging: false,
@@ -56,7 +59,7 @@ impl MembershipWatch {
     /// Returns the next question, if one is due. `nodes` are the nodes in the state.
     pub fn next(
         &mut self,
-        now_ms: u64,
+        now: Instant,
         raft_status: &RaftStatus,
         nodes: &[Node],
         condition: Condition,
@@ -64,7 +67,7 @@ impl MembershipWatch {
         self.is_exchanging = false;
         let has_proposed = std::mem::take(&mut self.has_proposed);
         if raft_status.leader.is_some() {
-            self.led_at_ms = now_ms;
+            self.led_at = now;
         }
 
         let others = self.addresses.others();
@@ -87,8 +90,7 @@ impl MembershipWatch {
         let is_enrolled = raft_status.role == Role::Enrolled;
         let has_moved = candidate.is_some() || is_unlisted;
         // The list of a frozen state is outdated, but its repair needs the current voters.
-        let is_lost = now_ms.saturating_sub(self.led_at_ms) >= LEADERLESS_MS
-            || condition == Condition::Frozen;
+        let is_lost = now - self.led_at >= LEADERLESS_MAX || condition == Condition::Frozen;
         if !(is_enrolled || has_moved || is_lost) {
             return None;
         }
@@ -112,13 +114,13 @@ impl MembershipWatch {
     }
 
     /// Takes the answer to the last question, or `None` if there was no question. Returns the pause
-    /// before the next check, ms.
+    /// before the next check.
     ///
     /// # Errors
     ///
     /// The node must stop: it was removed from the cluster, or advertises an address that cannot
     /// work.
-    pub fn answered(&mut self, answer: Option<Result<(), Failure>>) -> Result<u64, Failure> {
+    pub fn answered(&mut self, answer: Option<Result<(), Failure>>) -> Result<Duration, Failure> {
         match answer {
             Some(Err(failure))
                 if failure.code == Code::Unauthenticated
@@ -126,8 +128,8 @@ impl MembershipWatch {
             {
                 Err(failure)
             }
-            Some(Ok(())) if !self.is_exchanging => Ok(ANSWERED_MS),
-            _ => Ok(CHECK_MS),
+            Some(Ok(())) if !self.is_exchanging => Ok(ANSWERED_PAUSE),
+            _ => Ok(CHECK_INTERVAL),
         }
     }
 }
@@ -162,7 +164,7 @@ mod tests {
             conf_state: ConfState::default(),
             elections: 1,
         };
-        (MembershipWatch::new(OWN, Arc::new(book), 0), status, nodes)
+        (MembershipWatch::new(OWN, Arc::new(book), Instant::ZERO), status, nodes)
     }
 
     /// Tells the node that another node has reached it at its new addresses.
@@ -177,22 +179,22 @@ mod tests {
             let status = RaftStatus { role, ..status };
             let silence = Err(Failure::new(Code::Unavailable, "no route"));
             for answer in [silence.clone(), silence, Ok(()), Ok(())] {
-                let question = watch.next(0, &status, &nodes, Condition::Intact);
+                let question = watch.next(Instant::ZERO, &status, &nodes, Condition::Intact);
                 assert!(matches!(question, Some(Question::Addresses(_))), "{question:?}");
-                assert_eq!(watch.answered(Some(answer)), Ok(CHECK_MS));
+                assert_eq!(watch.answered(Some(answer)), Ok(CHECK_INTERVAL));
             }
 
             confirm(&watch);
-            let question = watch.next(0, &status, &nodes, Condition::Intact);
+            let question = watch.next(Instant::ZERO, &status, &nodes, Condition::Intact);
             assert!(matches!(question, Some(Question::Request(None, _))), "{question:?}");
-            assert_eq!(watch.answered(Some(Ok(()))), Ok(ANSWERED_MS));
+            assert_eq!(watch.answered(Some(Ok(()))), Ok(ANSWERED_PAUSE));
         }
     }
 
     #[test]
     fn a_node_whose_addresses_are_refused_stops() {
         let (mut watch, status, nodes) = moved();
-        watch.next(0, &status, &nodes, Condition::Intact);
+        watch.next(Instant::ZERO, &status, &nodes, Condition::Intact);
         let refused = Failure::new(Code::MembershipRefused, "a loopback address");
         assert_eq!(watch.answered(Some(Err(refused.clone()))), Err(refused));
     }
@@ -202,8 +204,8 @@ mod tests {
         let (_, status, nodes) = moved();
         let status = RaftStatus { role: Role::Leader, leader: Some(OWN), ..status };
         let book = AddressBook::new(OWN, at("new"), &nodes[..1]);
-        let mut watch = MembershipWatch::new(OWN, Arc::new(book), 0);
-        let question = watch.next(0, &status, &nodes[..1], Condition::Intact);
+        let mut watch = MembershipWatch::new(OWN, Arc::new(book), Instant::ZERO);
+        let question = watch.next(Instant::ZERO, &status, &nodes[..1], Condition::Intact);
         assert!(matches!(question, Some(Question::Request(None, _))), "{question:?}");
     }
 
@@ -211,8 +213,9 @@ mod tests {
     fn a_node_without_state_asks_every_node_to_admit_it_and_for_addresses() {
         let (mut watch, mut status, _) = moved();
         status.role = Role::Enrolled;
-        let asked: Vec<Question> =
-            (0..4).filter_map(|_| watch.next(0, &status, &[], Condition::Intact)).collect();
+        let asked: Vec<Question> = (0..4)
+            .filter_map(|_| watch.next(Instant::ZERO, &status, &[], Condition::Intact))
+            .collect();
         let admits = |question: &Question, to| match question {
             Question::Request(node, ClientRequest::Membership(..)) => *node == Some(NodeId(to)),
             _ => false,
@@ -225,7 +228,7 @@ mod tests {
     fn a_node_with_a_frozen_state_also_asks_a_leader_that_its_list_lacks() {
         let (mut watch, mut status, nodes) = moved();
         status.leader = Some(NodeId(4));
-        let asked = [(); 3].map(|()| watch.next(0, &status, &nodes, Condition::Frozen));
+        let asked = [(); 3].map(|()| watch.next(Instant::ZERO, &status, &nodes, Condition::Frozen));
         assert_eq!(asked, [2, 3, 4].map(|to| Some(Question::Addresses(NodeId(to)))));
     }
 
@@ -235,7 +238,7 @@ mod tests {
         confirm(&watch);
         let mut receivers = Vec::new();
         for _ in 0..8 {
-            let answer = match watch.next(0, &status, &nodes, Condition::Intact) {
+            let answer = match watch.next(Instant::ZERO, &status, &nodes, Condition::Intact) {
                 Some(Question::Addresses(to)) => {
                     receivers.push(to);
                     Ok(())

@@ -2,9 +2,11 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision};
+use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision, UnixTime};
 use ratoon_store::{Features, gaps, read};
 
 /// An immutable view of the state at one applied index.
@@ -17,7 +19,7 @@ pub struct StateView {
     pub index: Index,
     /// Wall-clock times (Unix ms) at which the state equals this view: from its last entry until
     /// now. If the view may be stale, only the time of its last entry.
-    quiet: RangeInclusive<u64>,
+    quiet: RangeInclusive<UnixTime>,
     /// The current time by the clocks of the cluster.
     pub now: CommitTime,
 }
@@ -36,26 +38,28 @@ impl StateView {
         {
             gaps::require_kept(&*view, min_index)?;
         }
-        let last_unix_ms = read::time(&*view)?.unix_ms;
+        let last_commit_at = read::time(&*view)?.unix;
         let quiet_until = match consistency {
-            Consistency::Linearizable => now.unix_ms,
-            Consistency::Stale { .. } => last_unix_ms,
+            Consistency::Linearizable => now.unix,
+            Consistency::Stale { .. } => last_commit_at,
         };
-        Ok(StateView { view, features, index, quiet: last_unix_ms..=quiet_until, now })
+        Ok(StateView { view, features, index, quiet: last_commit_at..=quiet_until, now })
     }
 
     /// Resolves a time after the last entry to the index of this view. The state alone cannot do
     /// this, because it only knows the times of its entries.
     pub fn resolve(&self, revision: Revision) -> Revision {
         match revision {
-            Revision::Time(time) if self.quiet.contains(&time) => Revision::Index(self.index),
-            Revision::Ago(ms) => match self.now.unix_ms.saturating_sub(ms) {
+            Revision::Time(ms) if self.quiet.contains(&UnixTime::from_millis(ms)) => {
+                Revision::Index(self.index)
+            }
+            Revision::Ago(ms) => match self.now.unix - Duration::from_millis(ms) {
                 // A stale view shows the newest state that it has.
                 time if time >= *self.quiet.start() => Revision::Index(self.index),
-                time => Revision::Time(time),
+                time => Revision::Time(time.as_millis()),
             },
             Revision::Within(ms) => Revision::Within(
-                ms.saturating_sub(self.now.unix_ms.saturating_sub(*self.quiet.start())),
+                ms.saturating_sub(milliseconds(self.now.unix - *self.quiet.start())),
             ),
             other => other,
         }

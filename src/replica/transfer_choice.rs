@@ -17,6 +17,7 @@
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -63,7 +64,7 @@ pub struct RangeOptions {
     /// A network link below this rate is slow.
     pub slow_bytes_per_second: u64,
     /// A node with at least this round trip to its source is far away.
-    pub far_round_trip_ms: u64,
+    pub far_round_trip: Duration,
     /// A range ends with the row that reaches this size.
     pub range_bytes: u64,
 }
@@ -75,7 +76,7 @@ impl Default for RangeOptions {
             has_backup: false,
             snapshot_bytes_min: 8 * MIB as u64,
             slow_bytes_per_second: 100_000_000 / 8,
-            far_round_trip_ms: 20,
+            far_round_trip: Duration::from_millis(20),
             range_bytes: MIB as u64,
         }
     }

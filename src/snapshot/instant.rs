@@ -1,74 +1,100 @@
-//! Readings of a monotonic clock. Nothing here reads a clock.
+//! Readings of clocks, with one type for each clock. Nothing here reads a clock.
 
-use std::ops::{Add, AddAssign, Sub};
-use std::time::Duration;
+/// Declares the type for the readings of one clock, in whole milliseconds. Its arithmetic saturates,
+/// and bincode encodes it like a `u64`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! clock_reading {
+    ($(#[$attribute:meta])* $name:ident) => {
+        $(#[$attribute])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+        pub struct $name(u64);
 
-/// A reading of one machine's monotonic clock, in whole milliseconds since an arbitrary start.
-///
-/// Unlike [`std::time::Instant`], it can be made from a number, so a simulation can supply the time.
-/// Only readings of the same clock are comparable. Its arithmetic saturates, and never panics.
-///
-/// ```
-/// use std::time::Duration;
-///
-/// use ratoon_snapshot::Instant;
-///
-/// let start = Instant::from_millis(500);
-/// let deadline = start + Duration::from_secs(2);
-/// assert_eq!(deadline - start, Duration::from_secs(2));
-/// assert_eq!(start - deadline, Duration::ZERO);
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Instant(u64);
+        impl $name {
+            /// The start of the clock, and the default. As a deadline, it has always passed.
+            pub const ZERO: $name = $name(0);
+            /// A time that no clock reaches.
+            pub const MAX: $name = $name(u64::MAX);
 
-impl Instant {
-    /// The start of the clock, and the default. As a deadline, it has always passed.
-    pub const ZERO: Instant = Instant(0);
-    /// A time that no clock reaches.
-    pub const MAX: Instant = Instant(u64::MAX);
+            /// The reading this many milliseconds after the start of the clock.
+            pub const fn from_millis(millis: u64) -> $name {
+                $name(millis)
+            }
 
-    /// The reading this many milliseconds after the start of the clock.
-    pub const fn from_millis(millis: u64) -> Instant {
-        Instant(millis)
-    }
+            /// The milliseconds since the start of the clock.
+            pub const fn as_millis(self) -> u64 {
+                self.0
+            }
 
-    /// The milliseconds since the start of the clock.
-    pub const fn as_millis(self) -> u64 {
-        self.0
-    }
+            /// The time that has passed since `earlier`; zero if that is in fact later. The same as `-`.
+            pub const fn since(self, earlier: $name) -> std::time::Duration {
+                std::time::Duration::from_millis(self.0.saturating_sub(earlier.0))
+            }
+        }
 
-    /// The time that has passed since `earlier`; zero if that is in fact later. The same as `-`.
-    pub const fn since(self, earlier: Instant) -> Duration {
-        Duration::from_millis(self.0.saturating_sub(earlier.0))
-    }
+        /// Drops a fraction of a millisecond, and saturates at `MAX`.
+        impl std::ops::Add<std::time::Duration> for $name {
+            type Output = $name;
+
+            fn add(self, duration: std::time::Duration) -> $name {
+                $name(self.0.saturating_add(duration.as_millis().try_into().unwrap_or(u64::MAX)))
+            }
+        }
+
+        impl std::ops::AddAssign<std::time::Duration> for $name {
+            fn add_assign(&mut self, duration: std::time::Duration) {
+                *self = *self + duration;
+            }
+        }
+
+        /// Drops a fraction of a millisecond, and saturates at `ZERO`.
+        impl std::ops::Sub<std::time::Duration> for $name {
+            type Output = $name;
+
+            fn sub(self, duration: std::time::Duration) -> $name {
+                $name(self.0.saturating_sub(duration.as_millis().try_into().unwrap_or(u64::MAX)))
+            }
+        }
+
+        impl std::ops::Sub for $name {
+            type Output = std::time::Duration;
+
+            fn sub(self, earlier: $name) -> std::time::Duration {
+                self.since(earlier)
+            }
+        }
+    };
 }
 
-/// Drops a fraction of a millisecond, and saturates at [`Instant::MAX`].
-impl Add<Duration> for Instant {
-    type Output = Instant;
-
-    fn add(self, duration: Duration) -> Instant {
-        let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        Instant(self.0.saturating_add(millis))
-    }
+clock_reading! {
+    /// A reading of one machine's monotonic clock, in whole milliseconds since an arbitrary start.
+    ///
+    /// Unlike [`std::time::Instant`], it can be made from a number, so a simulation can supply the time.
+    /// Only readings of the same clock are comparable. Its arithmetic saturates, and never panics.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// use ratoon_snapshot::Instant;
+    ///
+    /// let start = Instant::from_millis(500);
+    /// let deadline = start + Duration::from_secs(2);
+    /// assert_eq!(deadline - start, Duration::from_secs(2));
+    /// assert_eq!(start - deadline, Duration::ZERO);
+    /// ```
+    Instant
 }
 
-impl AddAssign<Duration> for Instant {
-    fn add_assign(&mut self, duration: Duration) {
-        *self = *self + duration;
-    }
-}
-
-impl Sub for Instant {
-    type Output = Duration;
-
-    fn sub(self, earlier: Instant) -> Duration {
-        self.since(earlier)
-    }
+clock_reading! {
+    /// A wall-clock time, in whole milliseconds since 1970. A wall clock may jump in both directions.
+    #[derive(bincode::Encode, bincode::Decode)]
+    UnixTime
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -76,6 +102,7 @@ mod tests {
         assert_eq!(Instant::MAX + Duration::from_millis(1), Instant::MAX);
         assert_eq!(Instant::from_millis(1) + Duration::MAX, Instant::MAX);
         assert_eq!(Instant::ZERO - Instant::MAX, Duration::ZERO);
+        assert_eq!(Instant::from_millis(1) - Duration::MAX, Instant::ZERO);
     }
 
     #[test]

@@ -36,7 +36,7 @@ mod transfers;
 pub mod transport;
 
 pub use id::{ClusterId, Digest, Index, NodeId, ParseDigestError, SnapshotId, Term};
-pub use instant::Instant;
+pub use instant::{Instant, UnixTime};
 pub use offer::{EmbeddedSnapshot, SnapshotOffer, SnapshotReference, SnapshotSource};
 pub use status::{FailureKind, TransferState, TransferStatus};
 pub use store::{DiskSnapshotStore, Snapshot, SnapshotStore, StoreError};

@@ -1,6 +1,6 @@
 //! The status and progress of a pull.
 
-use crate::{Index, NodeId, SnapshotId};
+use crate::{Index, NodeId, SnapshotId, UnixTime};
 
 /// The state of a pull, in the order of its progress.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -89,10 +89,10 @@ pub struct TransferStatus {
     pub stall_reason: String,
     /// Size of the message that carried the offer.
     pub message_bytes: u64,
-    /// When the first offer arrived, ms since 1970.
-    pub started_unix_ms: u64,
-    /// When the pull ended, ms since 1970; 0: it is running.
-    pub finished_unix_ms: u64,
+    /// When the first offer arrived.
+    pub started_at: UnixTime,
+    /// When the pull ended; zero: it is running.
+    pub finished_at: UnixTime,
 }
 
 /// Why a pull has failed.

@@ -51,6 +51,7 @@ fn with_advice(error: StoreError) -> StoreError {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use ratoon_model::limits::CHUNK_BYTES_MIN;
+    use ratoon_model::types::UnixTime;
 
     use super::*;
 
@@ -64,7 +65,7 @@ mod tests {
             term: 1,
             metadata: Default::default(),
             chunk_bytes: CHUNK_BYTES_MIN,
-            created_unix_ms: 1,
+            created_at: UnixTime::from_millis(1),
             is_immutable,
             generation: 1,
         };

@@ -224,7 +224,7 @@ pub fn below_gc_horizon(name: &CollectionName, revision: impl Display, horizon: 
     let Commit { index, time } = horizon;
     Failure::new(
         Code::BelowGcHorizon,
-        format!("{name} at {revision} is no longer readable: its history reaches back to index {index} ({})", ShownTime(time.unix_ms)),
+        format!("{name} at {revision} is no longer readable: its history reaches back to index {index} ({})", ShownTime(time.unix.as_millis())),
     )
     .hint("read at that index or later; to keep older content readable, create a tag or set a longer history")
 }

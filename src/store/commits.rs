@@ -6,8 +6,12 @@
 //!
 //! The time of day can go back. Its difference to the monotonic clock is constant within an *era*.
 
+use std::time::Duration;
+
 use ratoon_model::kv::{Cursor, Family, View};
-use ratoon_model::types::{Code, CommitTime, Failure, Index, RunningTime, ShownTime};
+use ratoon_model::types::{
+    ClusterTime, Code, CommitTime, Failure, Index, RunningTime, ShownTime, UnixTime,
+};
 
 use super::error::{RequestError, StateError};
 use super::key;
@@ -15,19 +19,22 @@ use super::stored::{Applied, Commit, TimeRow};
 use super::table::Writer;
 use super::tables::{APPLIED, CLUSTER, TIMES};
 
+/// The resolution of commit times.
+const MILLISECOND: Duration = Duration::from_millis(1);
+
 /// A commit, and the monotonic time at which its era began.
-type InEra = (Commit, u64);
+type InEra = (Commit, ClusterTime);
 
 /// Records the commit time of the last entry.
 pub fn put_time(writer: &mut impl Writer, applied: &Applied) {
-    let CommitTime { monotonic_ms, assumed_ms, unix_ms } = applied.time;
+    let CommitTime { monotonic, assumed, unix } = applied.time;
     let row = TimeRow {
         index: applied.index,
-        ahead_ms: unix_ms.wrapping_sub(monotonic_ms).cast_signed(),
-        assumed_ahead_ms: assumed_ms.wrapping_sub(monotonic_ms).cast_signed(),
-        era_began_ms: applied.clock.era_began_ms,
+        ahead_ms: unix.as_millis().wrapping_sub(monotonic.as_millis()).cast_signed(),
+        assumed_ahead_ms: assumed.as_millis().wrapping_sub(monotonic.as_millis()).cast_signed(),
+        era_began: applied.clock.era_began,
     };
-    TIMES.put(writer, &monotonic_ms, &row);
+    TIMES.put(writer, &monotonic, &row);
 }
 
 fn commit_at(cursor: &dyn Cursor) -> Result<Option<InEra>, StateError> {
@@ -35,23 +42,24 @@ fn commit_at(cursor: &dyn Cursor) -> Result<Option<InEra>, StateError> {
         cursor.status()?;
         return Ok(None);
     };
-    let monotonic_ms = TIMES.decode_key(key).ok_or_else(|| key::invalid(Family::Times, key))?;
-    let TimeRow { index, ahead_ms, assumed_ahead_ms, era_began_ms } = TIMES.decode_value(value)?;
-    let unix_ms = monotonic_ms.wrapping_add_signed(ahead_ms);
-    let assumed_ms = monotonic_ms.wrapping_add_signed(assumed_ahead_ms);
-    let time = CommitTime { monotonic_ms, assumed_ms, unix_ms };
-    Ok(Some((Commit { index, time }, era_began_ms)))
+    let monotonic = TIMES.decode_key(key).ok_or_else(|| key::invalid(Family::Times, key))?;
+    let TimeRow { index, ahead_ms, assumed_ahead_ms, era_began } = TIMES.decode_value(value)?;
+    let unix = UnixTime::from_millis(monotonic.as_millis().wrapping_add_signed(ahead_ms));
+    let assumed =
+        ClusterTime::from_millis(monotonic.as_millis().wrapping_add_signed(assumed_ahead_ms));
+    let time = CommitTime { monotonic, assumed, unix };
+    Ok(Some((Commit { index, time }, era_began)))
 }
 
-fn last_in_era(view: &dyn View, monotonic_ms: u64) -> Result<Option<InEra>, StateError> {
+fn last_in_era(view: &dyn View, monotonic: ClusterTime) -> Result<Option<InEra>, StateError> {
     let mut cursor = view.cursor(Family::Times);
-    cursor.seek_for_prev(&TIMES.encode_key(&monotonic_ms));
+    cursor.seek_for_prev(&TIMES.encode_key(&monotonic));
     commit_at(cursor.as_ref())
 }
 
 /// The last entry committed by a monotonic time; None if that is no longer known.
-pub fn last_commit(view: &dyn View, monotonic_ms: u64) -> Result<Option<Commit>, StateError> {
-    Ok(last_in_era(view, monotonic_ms)?.map(|(commit, _)| commit))
+pub fn last_commit(view: &dyn View, monotonic: ClusterTime) -> Result<Option<Commit>, StateError> {
+    Ok(last_in_era(view, monotonic)?.map(|(commit, _)| commit))
 }
 
 /// Whether an index may have been committed at this monotonic time, which must not be 0. False only
@@ -59,39 +67,39 @@ pub fn last_commit(view: &dyn View, monotonic_ms: u64) -> Result<Option<Commit>,
 pub fn may_have_committed(
     view: &dyn View,
     index: Index,
-    monotonic_ms: u64,
+    monotonic: ClusterTime,
 ) -> Result<bool, StateError> {
-    let before = last_commit(view, monotonic_ms - 1)?;
+    let before = last_commit(view, monotonic - MILLISECOND)?;
     // If that time is no longer stored, the index must at least not be newer than the oldest known
     // commit.
-    let by = last_commit(view, monotonic_ms)?.map_or_else(|| oldest_commit(view), Ok)?;
+    let by = last_commit(view, monotonic)?.map_or_else(|| oldest_commit(view), Ok)?;
     Ok(before.is_none_or(|it| it.index < index) && by.index >= index)
 }
 
-/// The last entry that is at least `age_ms` old; None if it is no longer known.
+/// The last entry that is at least `age` old; None if it is no longer known.
 pub fn last_of_age(
     view: &dyn View,
     now: CommitTime,
-    age_ms: u64,
+    age: Duration,
 ) -> Result<Option<Commit>, StateError> {
-    let by_monotonic = last_commit(view, now.monotonic_ms.saturating_sub(age_ms))?;
-    let limit_ms = now.assumed_ms.saturating_sub(age_ms);
-    let is_old = |commit: &Commit| commit.time.assumed_ms <= limit_ms;
+    let by_monotonic = last_commit(view, now.monotonic - age)?;
+    let limit = now.assumed - age;
+    let is_old = |commit: &Commit| commit.time.assumed <= limit;
     let Some(commit) = by_monotonic.filter(|commit| !is_old(commit)) else {
         return Ok(by_monotonic);
     };
     // A clock step was confirmed after this commit, so the commit is not yet old enough by the
     // assumed clock. Find an older commit by binary search: both clocks sort the rows in the same
     // way.
-    let mut low = 0;
-    let mut high = commit.time.monotonic_ms;
+    let mut low = ClusterTime::ZERO;
+    let mut high = commit.time.monotonic;
     let mut last = None;
     while low < high {
         let middle = low + (high - low) / 2;
         match last_commit(view, middle)? {
-            Some(commit) if !is_old(&commit) => high = commit.time.monotonic_ms,
+            Some(commit) if !is_old(&commit) => high = commit.time.monotonic,
             found => {
-                low = middle + 1;
+                low = middle + MILLISECOND;
                 last = found;
             }
         }
@@ -107,32 +115,32 @@ pub fn first_index_past(
     let mut cursor = view.cursor(Family::Times);
     let mut first = None;
     // A binary search. Its first probe is right, unless a clock has stepped.
-    let mut low = deadline.ms;
-    let mut high = u64::MAX;
+    let mut low = ClusterTime::from_millis(deadline.ms);
+    let mut high = ClusterTime::MAX;
     let mut probe = low;
     while low < high {
         cursor.seek(&TIMES.encode_key(&probe));
         match commit_at(cursor.as_ref())? {
             Some((commit, _)) if !deadline.has_passed(commit.time) => {
-                low = commit.time.monotonic_ms.saturating_add(1);
+                low = commit.time.monotonic + MILLISECOND;
             }
             found => {
                 first = found.or(first);
                 high = probe;
             }
         }
-        probe = low + high.saturating_sub(low) / 2;
+        probe = low + (high - low) / 2;
     }
     let Some((first, _)) = first else { return Ok(None) };
     // A row has only the last index of its millisecond.
-    let before = last_commit(view, first.time.monotonic_ms.saturating_sub(1))?;
+    let before = last_commit(view, first.time.monotonic - MILLISECOND)?;
     Ok(Some(before.map_or(first.index, |before| before.index + 1)))
 }
 
 /// The oldest commit time that is still stored.
 pub fn oldest_commit(view: &dyn View) -> Result<Commit, StateError> {
     let mut cursor = view.cursor(Family::Times);
-    cursor.seek(&TIMES.encode_key(&0));
+    cursor.seek(&TIMES.encode_key(&ClusterTime::ZERO));
     let oldest = commit_at(cursor.as_ref())?;
     Ok(oldest.ok_or_else(|| StateError::corrupt("no commit time is stored"))?.0)
 }
@@ -142,7 +150,8 @@ pub fn oldest_commit(view: &dyn View) -> Result<Commit, StateError> {
 pub fn oldest_timed_index(view: &dyn View) -> Result<Index, StateError> {
     let oldest = oldest_commit(view)?;
     let cluster = CLUSTER.read(view)?;
-    Ok(if oldest.time.monotonic_ms <= cluster.created_unix_ms { 0 } else { oldest.index })
+    let created = CommitTime::new(cluster.created_at);
+    Ok(if oldest.time.monotonic <= created.monotonic { 0 } else { oldest.index })
 }
 
 /// The commit time of an index, None if it is no longer known.
@@ -160,10 +169,10 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
         return Ok(applied.time);
     }
     // Binary search: rows that are sorted by time are also sorted by index.
-    let mut low = 0;
-    let mut high = applied.time.monotonic_ms;
+    let mut low = ClusterTime::ZERO;
+    let mut high = applied.time.monotonic;
     let mut cursor = view.cursor(Family::Times);
-    let mut first_from = |time: u64| {
+    let mut first_from = |time: ClusterTime| {
         cursor.seek(&TIMES.encode_key(&time));
         let first = commit_at(cursor.as_ref())?.map(|(commit, _)| commit);
         first.ok_or_else(|| StateError::corrupt(format!("index {index} has no commit time")))
@@ -174,35 +183,35 @@ pub fn time_of(view: &dyn View, index: Index) -> Result<CommitTime, StateError> 
         if found.index >= index {
             high = middle;
         } else {
-            low = found.time.monotonic_ms + 1;
+            low = found.time.monotonic + MILLISECOND;
         }
     }
     Ok(first_from(low)?.time)
 }
 
-/// The newest index whose time of day is not after `unix_ms`, which must not be in the future; None
+/// The newest index whose time of day is not after `unix`, which must not be in the future; None
 /// if it is no longer known.
-pub fn index_at(view: &dyn View, unix_ms: u64) -> Result<Option<Index>, RequestError> {
+pub fn index_at(view: &dyn View, unix: UnixTime) -> Result<Option<Index>, RequestError> {
     let now = APPLIED.read(view)?.time;
-    if unix_ms > now.unix_ms {
-        let time = ShownTime(unix_ms);
-        let now = ShownTime(now.unix_ms);
+    if unix > now.unix {
+        let time = ShownTime(unix.as_millis());
+        let now = ShownTime(now.unix.as_millis());
         let message = format!("{time} is ahead of the cluster's time, {now}");
         return Err(Failure::new(Code::InvalidArgument, message)
             .hint("omit the time to read the current content")
             .into());
     }
-    let mut newest = last_in_era(view, now.monotonic_ms)?;
-    while let Some((commit, era_began_ms)) = newest {
+    let mut newest = last_in_era(view, now.monotonic)?;
+    while let Some((commit, era_began)) = newest {
         // The last commit of an era gives the era's offset between time of day and monotonic clock.
-        let CommitTime { monotonic_ms, unix_ms: last_unix_ms, .. } = commit.time;
-        let back_ms = last_unix_ms.saturating_sub(unix_ms);
-        match monotonic_ms.checked_sub(back_ms).filter(|time| *time >= era_began_ms) {
-            Some(time) => return Ok(last_commit(view, time)?.map(|commit| commit.index)),
-            None => match era_began_ms.min(monotonic_ms).checked_sub(1) {
-                Some(before) => newest = last_in_era(view, before)?,
-                None => break,
-            },
+        let CommitTime { monotonic, unix: last_unix, .. } = commit.time;
+        let back = last_unix - unix;
+        if era_began <= monotonic && back <= monotonic - era_began {
+            return Ok(last_commit(view, monotonic - back)?.map(|commit| commit.index));
+        }
+        match era_began.min(monotonic) {
+            ClusterTime::ZERO => break,
+            began => newest = last_in_era(view, began - MILLISECOND)?,
         }
     }
     Ok(None)

@@ -4,6 +4,8 @@
 //! Each deadline has two rows: one by its owner, and one by its time. The leader's planner looks at the
 //! earliest, and proposes `Expire` when it has passed. Until that is applied, the owner stays as it is.
 
+use std::time::Duration;
+
 use ratoon_model::kv::View;
 use ratoon_model::types::{CommitTime, RunningTime};
 
@@ -35,13 +37,13 @@ pub fn due(view: &dyn View, now: CommitTime) -> Result<Vec<Expiring>, StateError
 pub fn set_deadline(
     tx: &mut Transaction<'_>,
     owner: Expiring,
-    after_ms: Option<u64>,
+    lifetime: Option<Duration>,
 ) -> Result<(), StateError> {
     if let Some(old) = deadline_of(tx, &owner)? {
         DUE.delete(tx, &(old.ms, owner.clone()));
         DEADLINES.delete(tx, &owner);
     }
-    if let Some(end) = after_ms.map(|ms| tx.time().deadline(ms)) {
+    if let Some(end) = lifetime.map(|lifetime| tx.time().deadline(lifetime)) {
         DUE.put(tx, &(end.ms, owner.clone()), &Deadline(end));
         DEADLINES.put(tx, &owner, &Deadline(end));
     }
@@ -49,12 +51,12 @@ pub fn set_deadline(
 }
 
 /// Postpones deadlines, so that every clone lives at least this long.
-pub fn postpone_clones(tx: &mut Transaction<'_>, ms: u64) -> Result<(), StateError> {
-    let earliest = tx.time().after(ms);
+pub fn postpone_clones(tx: &mut Transaction<'_>, by: Duration) -> Result<(), StateError> {
+    let earliest = tx.time().after(by);
     for ((_, owner), Deadline(end)) in DUE.scan().all(tx)? {
         let is_clone = matches!(owner, Expiring::Namespace(_) | Expiring::Collection(_));
         if is_clone && end.has_passed(earliest) {
-            set_deadline(tx, owner, Some(ms))?;
+            set_deadline(tx, owner, Some(by))?;
         }
     }
     Ok(())

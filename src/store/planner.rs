@@ -23,6 +23,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_api::limits::HISTORY_MS_DEFAULT;
@@ -32,7 +33,9 @@ use ratoon_model::limits::{
     GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, SUPERFLUOUS_SHARE, TIMES_TRIMMED_MIN,
 };
 use ratoon_model::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
-use ratoon_model::types::{Command, CommitTime, Index, LayerId, Purge, Request, RunningTime};
+use ratoon_model::types::{
+    ClusterTime, Command, CommitTime, Index, LayerId, Purge, Request, RunningTime,
+};
 
 use super::gc::rules::{VersionRow, versions};
 use super::gc::{first_to_trim, is_dead, position, retained_commits};
@@ -56,9 +59,9 @@ const ADVANCES_PER_TURN: u32 = 50;
 const BUSY_STEPS_PER_TURN: u32 = 20;
 /// The maximum time by which the size of a layer delays its next pass. Without this limit, garbage
 /// would delay its own collection.
-const PASS_DELAY_MS_MAX: u64 = 20_000;
+const PASS_DELAY_MAX: Duration = Duration::from_secs(20);
 /// Minimum time between the starts of two passes over one layer. Each pass reads the whole layer.
-const PASS_INTERVAL_MS_MIN: u64 = 5_000;
+const PASS_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Expired records and range deletions are not counted, so a pass for them may delete little. Such
 /// passes read at most this many rows per millisecond on average, a tenth of what a leader can
 /// read.
@@ -66,11 +69,11 @@ const PASS_UNCOUNTED_ROWS_PER_MS: u64 = 10;
 /// Layers that the planner of garbage collection inspects in one call.
 const LAYERS_PER_PLAN_MAX: usize = 2_000;
 /// Minimum interval between entries that an idle cluster commits only to let records expire.
-const TIME_STEP_MS_MIN: u64 = 3_000;
+const TIME_STEP_MIN: Duration = Duration::from_secs(3);
 /// A cluster with slots keeps its commit times at least this long, to validate the cursors of
 /// replications. Otherwise a slow replication from a source without history would restart its
 /// comparison with each request.
-const CURSOR_PROOF_MS: u64 = HISTORY_MS_DEFAULT;
+const CURSOR_PROOF: Duration = Duration::from_millis(HISTORY_MS_DEFAULT);
 
 /// A step for the leader to propose.
 #[derive(Clone, PartialEq, Debug)]
@@ -126,11 +129,10 @@ pub struct Planner {
     /// The layers whose last step has trimmed changes during a pass. During a call, the set is
     /// moved into the inspector.
     pass_is_next: BTreeSet<LayerId>,
-    /// Set if the last step has deleted commit times, or has prepared that: the oldest one to keep, ms.
-    trimming_to_ms: Option<u64>,
-    /// Trimming commit times is not worthwhile until the oldest needed one has reached this time,
-    /// ms.
-    times_due_ms: u64,
+    /// Set if the last step has deleted commit times, or has prepared that: the oldest one to keep.
+    trimming_to: Option<ClusterTime>,
+    /// Trimming commit times is not worthwhile until the oldest needed one has reached this time.
+    times_due: ClusterTime,
     /// The layer of the last step of a rollback, and how many more it gets out of turn.
     advancing: Option<(LayerId, u32)>,
     /// The background task that has had the last step. The next field counts such steps since the
@@ -141,9 +143,9 @@ pub struct Planner {
     /// The applied index when the last step was returned, until that step is applied.
     returned_at: Option<Index>,
     /// How far the leader's clock is ahead of the commit time.
-    ahead_ms: u64,
+    ahead: Duration,
     /// The time before which materializations copy nothing.
-    copies_from_ms: u64,
+    copies_from: ClusterTime,
     /// Whether the last step of a merge was refused because a disk is full.
     is_disk_full: bool,
     lacks_space: bool,
@@ -189,8 +191,8 @@ impl BusyLayers {
 struct Round {
     has_acted: bool,
     was_interrupted: bool,
-    /// The oldest commit time that a layer needs, ms.
-    needed_ms: u64,
+    /// The oldest commit time that a layer needs.
+    needed: ClusterTime,
     /// Whether visible records have expired, or may have.
     has_expired: bool,
     superseded: u64,
@@ -201,7 +203,7 @@ impl Default for Round {
         Round {
             has_acted: false,
             was_interrupted: false,
-            needed_ms: u64::MAX,
+            needed: ClusterTime::MAX,
             has_expired: false,
             superseded: 0,
         }
@@ -223,7 +225,7 @@ impl Planner {
         Planner { sizes, ..Planner::default() }
     }
 
-    /// Returns the next step when the monotonic clock of the state shows `clock_ms`, or None if
+    /// Returns the next step when the monotonic clock of the state shows `clock`, or None if
     /// nothing is due.
     ///
     /// Call it again once the step is applied and visible in `view`. After None, call it again a
@@ -232,17 +234,16 @@ impl Planner {
         &mut self,
         view: &dyn View,
         features: &Features,
-        clock_ms: u64,
+        clock: ClusterTime,
     ) -> Result<Option<Step>, StateError> {
         let applied = APPLIED.read(view)?;
-        // `clock_ms` is an estimate, and can be ahead of the time in the next entry. A step that is
+        // `clock` is an estimate, and can be ahead of the time in the next entry. A step that is
         // due only by the estimate would have no effect, and would be due again immediately. So the
         // planner subtracts the difference that it has seen.
         if self.returned_at.take_if(|index| *index < applied.index).is_some() {
-            self.ahead_ms = clock_ms.saturating_sub(applied.time.monotonic_ms);
+            self.ahead = clock - applied.time.monotonic;
         }
-        let now_ms = clock_ms.saturating_sub(self.ahead_ms);
-        let now = applied.time.after(now_ms.saturating_sub(applied.time.monotonic_ms));
+        let now = applied.time.after(clock - self.ahead - applied.time.monotonic);
         let mut inspector = Inspector {
             view,
             now,
@@ -250,7 +251,7 @@ impl Planner {
             features,
             holds: features.holds(view)?,
             sizes: self.sizes,
-            copies: clock_ms >= self.copies_from_ms,
+            copies: clock >= self.copies_from,
             pass_is_next: std::mem::take(&mut self.pass_is_next),
             commits: BTreeMap::new(),
             expiries: BTreeMap::new(),
@@ -304,10 +305,10 @@ impl Planner {
             self.advancing = Some((id, left - 1));
             return Ok(Some(step));
         }
-        if let Some(needed_ms) = self.trimming_to_ms.take()
-            && let Some(step) = inspector.continue_trimming(needed_ms)?
+        if let Some(needed) = self.trimming_to.take()
+            && let Some(step) = inspector.continue_trimming(needed)?
         {
-            self.trimming_to_ms = Some(needed_ms);
+            self.trimming_to = Some(needed);
             return Ok(Some(step));
         }
         if let Some(step) = self.busy.next_step(inspector)? {
@@ -350,7 +351,7 @@ impl Planner {
             if inspector.is_time_step_due(&round) {
                 return Ok(Some(Step::Time));
             }
-            if let Some(step) = self.begin_trimming(inspector, round.needed_ms)? {
+            if let Some(step) = self.begin_trimming(inspector, round.needed)? {
                 return Ok(Some(step));
             }
             // A layer that had a step may need another step.
@@ -365,27 +366,28 @@ impl Planner {
     fn begin_trimming(
         &mut self,
         inspector: &Inspector<'_>,
-        needed_ms: u64,
+        needed: ClusterTime,
     ) -> Result<Option<Step>, StateError> {
-        if needed_ms < self.times_due_ms {
+        if needed < self.times_due {
             return Ok(None);
         }
-        let obsolete = inspector.obsolete_times(needed_ms)?;
+        let obsolete = inspector.obsolete_times(needed)?;
         // Each further millisecond adds at most one commit time.
         let missing = self.sizes.times.saturating_sub(obsolete.count) as u64;
-        self.times_due_ms = needed_ms.min(inspector.applied.time.monotonic_ms) + missing;
+        self.times_due =
+            needed.min(inspector.applied.time.monotonic) + Duration::from_millis(missing);
         let step = obsolete.step(self.sizes);
         if step.is_some() {
-            self.trimming_to_ms = Some(needed_ms);
-            self.times_due_ms = 0;
+            self.trimming_to = Some(needed);
+            self.times_due = ClusterTime::ZERO;
         }
         Ok(step)
     }
 
     /// Pauses materializations until this time, by the clock passed to `next`, because a disk is
     /// full. Running merges are aborted.
-    pub fn pause_copies_until(&mut self, clock_ms: u64) {
-        self.copies_from_ms = clock_ms;
+    pub fn pause_copies_until(&mut self, clock: ClusterTime) {
+        self.copies_from = clock;
         self.is_disk_full = true;
     }
 
@@ -415,7 +417,7 @@ impl Planner {
             self.last_layer = Some(id);
             let horizon = inspector.horizon(&layer)?;
             let round = &mut self.round;
-            round.needed_ms = round.needed_ms.min(inspector.needed_ms(&layer, horizon)?);
+            round.needed = round.needed.min(inspector.needed(&layer, horizon)?);
             round.has_expired |= layer.closed_at.is_none()
                 && layer.frozen.is_none()
                 && inspector.has_expired(&layer)?;
@@ -435,13 +437,13 @@ impl Planner {
 /// Commit times that no layer needs.
 struct ObsoleteTimes {
     count: usize,
-    newest_ms: u64,
+    newest: ClusterTime,
 }
 
 impl ObsoleteTimes {
     /// The step that deletes all these commit times except the newest; None if there are too few.
     fn step(&self, sizes: StepSizes) -> Option<Step> {
-        let trim = Command::TrimTimes(TrimTimes { to_ms: self.newest_ms });
+        let trim = Command::TrimTimes(TrimTimes { to_ms: self.newest.as_millis() });
         (self.count > sizes.times).then_some(Step::Collect(trim))
     }
 }
@@ -457,7 +459,7 @@ struct Inspector<'a> {
     copies: bool,
     pass_is_next: BTreeSet<LayerId>,
     /// Cached results of `last_of_age`: most layers have a history of the same length.
-    commits: BTreeMap<u64, Option<Commit>>,
+    commits: BTreeMap<Duration, Option<Commit>>,
     /// The earliest expiry of layers that clones read.
     expiries: BTreeMap<LayerId, Option<RunningTime>>,
 }
@@ -541,8 +543,8 @@ impl Inspector<'_> {
     }
 
     fn is_pass_due(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<bool, StateError> {
-        let elapsed_ms = self.now.monotonic_ms.saturating_sub(layer.passed_ms);
-        if elapsed_ms < PASS_INTERVAL_MS_MIN {
+        let elapsed = self.now.monotonic - layer.passed_at;
+        if elapsed < PASS_INTERVAL_MIN {
             return Ok(false);
         }
 
@@ -567,15 +569,15 @@ impl Inspector<'_> {
         let horizon = expiries::for_all_readers(self.view, id, layer, horizon)?;
         let stored = &layer.stored;
         // Nothing was written below the horizon, so nothing is superseded there.
-        if elapsed_ms < interval_ms(layer) || stored.first_write >= horizon.index {
+        if elapsed < interval(layer) || stored.first_write >= horizon.index {
             return Ok(false);
         }
 
-        let delay_ms = stored.versions / PASS_UNCOUNTED_ROWS_PER_MS;
+        let delay = Duration::from_millis(stored.versions / PASS_UNCOUNTED_ROWS_PER_MS);
         if stored.superseded > 0 && stored.superseded * SUPERFLUOUS_SHARE >= stored.versions {
-            return Ok(elapsed_ms >= delay_ms.min(PASS_DELAY_MS_MAX));
+            return Ok(elapsed >= delay.min(PASS_DELAY_MAX));
         }
-        if elapsed_ms < delay_ms {
+        if elapsed < delay {
             return Ok(false);
         }
 
@@ -667,16 +669,16 @@ impl Inspector<'_> {
 
     /// The last commit that is old enough for `are_changes_due`.
     fn last_to_trim(&mut self, layer: &Layer) -> Result<Option<Commit>, StateError> {
-        self.last_of_age(layer.settings.history_ms.saturating_add(interval_ms(layer)))
+        self.last_of_age(layer.settings.history() + interval(layer))
     }
 
-    /// The oldest commit time that a layer needs, ms. That is usually before its GC horizon: without the time of
+    /// The oldest commit time that a layer needs. That is usually before its GC horizon: without the time of
     /// `last_to_trim`, its changes would never be due.
-    fn needed_ms(&mut self, layer: &Layer, horizon: Commit) -> Result<u64, StateError> {
+    fn needed(&mut self, layer: &Layer, horizon: Commit) -> Result<ClusterTime, StateError> {
         let last_to_trim = self.last_to_trim(layer)?.unwrap_or_default();
-        let proof_ms = if self.holds.readers.is_empty() { 0 } else { CURSOR_PROOF_MS };
-        let provable_from_ms = self.now.monotonic_ms.saturating_sub(proof_ms);
-        Ok(last_to_trim.time.monotonic_ms.min(horizon.time.monotonic_ms).min(provable_from_ms))
+        let proof = if self.holds.readers.is_empty() { Duration::ZERO } else { CURSOR_PROOF };
+        let provable_from = self.now.monotonic - proof;
+        Ok(last_to_trim.time.monotonic.min(horizon.time.monotonic).min(provable_from))
     }
 
     fn trim_limit(&self, id: LayerId, layer: &Layer, horizon: Commit) -> Result<Index, StateError> {
@@ -696,28 +698,28 @@ impl Inspector<'_> {
     }
 
     fn is_time_step_due(&self, round: &Round) -> bool {
-        let waited_ms = self.now.monotonic_ms - self.applied.time.monotonic_ms;
-        round.has_expired && waited_ms >= TIME_STEP_MS_MIN
+        let waited = self.now.monotonic - self.applied.time.monotonic;
+        round.has_expired && waited >= TIME_STEP_MIN
     }
 
     /// Finishes the search for the lowest horizon, and then deletes the commit times below it.
-    fn continue_trimming(&self, needed_ms: u64) -> Result<Option<Step>, StateError> {
-        let Horizons { floor_ms, pass } = COUNTERS.read(self.view)?.horizons;
+    fn continue_trimming(&self, needed: ClusterTime) -> Result<Option<Step>, StateError> {
+        let Horizons { floor, pass } = COUNTERS.read(self.view)?.horizons;
         match pass {
             Some(_) => Ok(Some(Step::Collect(Command::TrimTimes(TrimTimes { to_ms: 0 })))),
-            None => Ok(self.obsolete_times(floor_ms.min(needed_ms))?.step(self.sizes)),
+            None => Ok(self.obsolete_times(floor.min(needed))?.step(self.sizes)),
         }
     }
 
-    /// The oldest commit times up to `needed_ms`, as many as one step can delete.
-    fn obsolete_times(&self, needed_ms: u64) -> Result<ObsoleteTimes, StateError> {
-        let mut obsolete = ObsoleteTimes { count: 0, newest_ms: 0 };
+    /// The oldest commit times up to `needed`, as many as one step can delete.
+    fn obsolete_times(&self, needed: ClusterTime) -> Result<ObsoleteTimes, StateError> {
+        let mut obsolete = ObsoleteTimes { count: 0, newest: ClusterTime::ZERO };
         for row in TIMES.scan().rows(self.view).take(self.sizes.rows + 1) {
             let (time, _) = row?;
-            if time > needed_ms {
+            if time > needed {
                 break;
             }
-            obsolete = ObsoleteTimes { count: obsolete.count + 1, newest_ms: time };
+            obsolete = ObsoleteTimes { count: obsolete.count + 1, newest: time };
         }
         Ok(obsolete)
     }
@@ -727,23 +729,23 @@ impl Inspector<'_> {
         if layer.pass.is_some() || layer.staging.is_some() {
             return Ok(layer.gc_horizon);
         }
-        let commit = self.last_of_age(layer.settings.history_ms)?;
+        let commit = self.last_of_age(layer.settings.history())?;
         Ok(commit.map_or(layer.gc_horizon, |commit| {
             self.holds.limit(layer, commit).max(layer.gc_horizon)
         }))
     }
 
-    fn last_of_age(&mut self, age_ms: u64) -> Result<Option<Commit>, StateError> {
-        if let Some(known) = self.commits.get(&age_ms) {
+    fn last_of_age(&mut self, age: Duration) -> Result<Option<Commit>, StateError> {
+        if let Some(known) = self.commits.get(&age) {
             return Ok(*known);
         }
-        let found = last_of_age(self.view, self.now, age_ms)?;
-        self.commits.insert(age_ms, found);
+        let found = last_of_age(self.view, self.now, age)?;
+        self.commits.insert(age, found);
         Ok(found)
     }
 }
 
-/// Minimum time between the beginnings of two passes of a live layer, ms.
-fn interval_ms(layer: &Layer) -> u64 {
-    (layer.settings.history_ms / 4).max(PASS_INTERVAL_MS_MIN)
+/// Minimum time between the beginnings of two passes of a live layer.
+fn interval(layer: &Layer) -> Duration {
+    Duration::from_millis(layer.settings.history_ms / 4).max(PASS_INTERVAL_MIN)
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ratoon_model::kv::Family;
 use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::types::{
-    CollectionId, CollectionName, Index, LayerId, Name, NodeId, Risk, Scope,
+    ClusterTime, CollectionId, CollectionName, Index, LayerId, Name, NodeId, Risk, Scope,
 };
 
 use super::key::{Expiring, RetainedBy, UserKey};
@@ -43,7 +43,7 @@ pub const CLUSTER: Table<(), Cluster> = Table::of_rows(0x03, Kept);
 pub const COUNTERS: Table<(), Counters> = Table::of_rows(0x04, Kept);
 
 /// The milliseconds of the monotonic clock in which entries were committed.
-pub const TIMES: Table<u64, TimeRow> = Table::of_family(Family::Times, Kept);
+pub const TIMES: Table<ClusterTime, TimeRow> = Table::of_family(Family::Times, Kept);
 
 pub const NODES: Table<NodeId, Node> = Table::of_rows(0x20, Deleted);
 /// The index of each removal.

@@ -73,7 +73,7 @@ async fn in_time<T>(
         return call.await;
     }
     tokio::time::timeout(DIRECTORY_TIMEOUT, call).await.map_err(|_| {
-        let waited = ShownDuration(DIRECTORY_TIMEOUT.as_millis() as u64);
+        let waited = ShownDuration(DIRECTORY_TIMEOUT);
         Failure::new(Code::StoreFailed, format!("{url} has not answered for {waited}"))
     })?
 }

@@ -160,7 +160,7 @@ fn the_page_of_conditions_is_current() {
         [
             format!("`{}`", code.as_str()),
             code.severity().name().to_owned(),
-            format!("{} s", code.grace_ms() / 1_000),
+            format!("{} s", code.grace().as_secs()),
             code.meaning().to_owned(),
             code.advice().to_owned(),
         ]

@@ -5,6 +5,7 @@ use ratoon_api::files::{Chunk, File};
 use ratoon_model::pack::Pack;
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack, SweepChunks};
 use ratoon_model::proto::v1;
+use ratoon_model::types::ClusterTime;
 use ratoon_quotas::accounts;
 use ratoon_store::sizes::VERSION_OVERHEAD_BYTES;
 
@@ -42,7 +43,8 @@ pub fn upload(
     chunk: &Chunk,
 ) -> Result<EncodedResponse, Failure> {
     let deadline_ms = replica.clock_ms + replica.state.applied();
-    let index = Pack::new(deadline_ms, vec![chunk.clone()]).pieces[0].clone();
+    let index =
+        Pack::new(ClusterTime::from_millis(deadline_ms), vec![chunk.clone()]).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
     add(replica, namespace, AddChunks { pack, ..AddChunks::default() })
 }

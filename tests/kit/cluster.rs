@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -199,12 +200,16 @@ impl Cluster {
 
     /// Commits packs of one chunk each, which are said to be in the object store `s3://rows`.
     pub fn add_rows_of_stored_packs(&self, count: u32) {
-        let deadline_ms = self.host().now().monotonic_ms + 3_600_000;
+        let deadline = self.host().now().monotonic + Duration::from_hours(1);
         for number in 0..count {
             let chunk = Chunk::new(Bytes::copy_from_slice(&number.to_be_bytes()), false).unwrap();
-            let index = Pack::new(deadline_ms, vec![chunk]).pieces.remove(0);
-            let pack =
-                NewPack { deadline_ms, index, holders: Vec::new(), store: "s3://rows".into() };
+            let index = Pack::new(deadline, vec![chunk]).pieces.remove(0);
+            let pack = NewPack {
+                deadline_ms: deadline.as_millis(),
+                index,
+                holders: Vec::new(),
+                store: "s3://rows".into(),
+            };
             let add =
                 AddChunks { namespace: "default".into(), pack: Some(pack), ..Default::default() };
             self.run(Command::from(FileCommand::Add(add))).unwrap();

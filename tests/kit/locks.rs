@@ -1,5 +1,7 @@
 //! Locks on a replica.
 
+use std::time::Duration;
+
 use ratoon_model::proto::v1;
 
 use crate::*;
@@ -17,5 +19,5 @@ pub fn lock_name(of: &str, key: &str) -> LockName {
 
 /// The command that acquires a lock with a TTL of one second.
 pub fn acquire_lock(name: &LockName) -> Command {
-    name.acquire_request(LockTtl::from_ms(1_000).unwrap()).into()
+    name.acquire_request(LockTtl::new(Duration::from_secs(1)).unwrap()).into()
 }

@@ -2,6 +2,7 @@
 //! commands.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_core::FEATURES;
@@ -80,7 +81,7 @@ impl Replica {
                 priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
-            created_unix_ms: FOUNDED_MS,
+            created_at: UnixTime::from_millis(FOUNDED_MS),
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         });
@@ -195,7 +196,7 @@ impl Replica {
     }
 
     pub fn request(&mut self, request: &Request) -> Outcome {
-        let entry = encode_entry(self.clock_ms, &encode_request(request));
+        let entry = encode_entry(ClusterTime::from_millis(self.clock_ms), &encode_request(request));
         self.apply(Payload::Command(entry)).unwrap()
     }
 
@@ -228,7 +229,7 @@ impl Replica {
 
     pub fn conf_change(&mut self, command: Command, conf_state: ConfState) -> Outcome {
         let request = encode_request(&Request::from(command));
-        let context = encode_entry(self.clock_ms, &request);
+        let context = encode_entry(ClusterTime::from_millis(self.clock_ms), &request);
         self.apply(Payload::ConfChange { context, conf_state }).unwrap()
     }
 
@@ -255,7 +256,8 @@ impl Replica {
 
     pub fn enrol(&mut self, host: &str) -> NodeId {
         let secret_hash = *blake3::hash(host.as_bytes()).as_bytes();
-        self.run(Command::create_token(secret_hash, 1000, false, String::new())).unwrap();
+        self.run(Command::create_token(secret_hash, Duration::from_secs(1), false, String::new()))
+            .unwrap();
         let addresses = addresses(host);
         node_in(self.run(Command::redeem_token(secret_hash, addresses, join_keys()))).unwrap()
     }
@@ -279,8 +281,11 @@ impl Replica {
     /// Like `one_step`, but the planner uses a different clock from the clock that stamps entries.
     pub fn one_step_by(&mut self, clock_ms: u64) -> Option<Done> {
         self.write_batch();
-        let step = self.planner.next(&self.store.latest(), FEATURES, clock_ms).unwrap()?;
-        let entry = encode_entry(self.clock_ms, &step.clone().encode());
+        let step = self
+            .planner
+            .next(&self.store.latest(), FEATURES, ClusterTime::from_millis(clock_ms))
+            .unwrap()?;
+        let entry = encode_entry(ClusterTime::from_millis(self.clock_ms), &step.clone().encode());
         let Purged { rows, .. } = decoded(self.apply(Payload::Command(entry)).unwrap().reply);
         Some(Done { step, rows })
     }
@@ -361,12 +366,15 @@ impl Replica {
         for command in [
             Command::write(WriteBatch { writes: vec![put("a", "3"), delete("b")] }),
             Command::OPEN_SESSION,
-            Command::create_token(secret_hash, 5, false, String::new()),
+            Command::create_token(secret_hash, Duration::from_millis(5), false, String::new()),
             Command::redeem_token(secret_hash, addresses("four"), join_keys()),
             Command::drop_collection(collection("c")),
         ] {
             let request = Request::from(command);
-            self.apply(Payload::Command(encode_entry(0, &encode_request(&request))))?;
+            self.apply(Payload::Command(encode_entry(
+                ClusterTime::ZERO,
+                &encode_request(&request),
+            )))?;
         }
         Ok(())
     }
@@ -530,7 +538,7 @@ pub fn drop_tag(of: &str, tag: &str) -> Command {
 
 pub fn expiring_tag(of: &str, tag: &str, revision: Revision, ttl_ms: u64) -> Command {
     let tag = CreateTag { collection: collection(of), tag: name(tag), revision };
-    Command::create_tag_with_ttl(tag, ttl_ms)
+    Command::create_tag_with_ttl(tag, Duration::from_millis(ttl_ms))
 }
 
 pub fn layer_in(view: &dyn View, name: &str) -> LayerId {

@@ -7,6 +7,7 @@ use ratoon_mirrors::messages::PageRequest;
 use ratoon_mirrors::state::{source, status};
 use ratoon_model::proto::internal::v1::ReceivePage;
 use ratoon_model::proto::v1;
+use ratoon_model::types::ClusterTime;
 
 use crate::*;
 
@@ -86,10 +87,17 @@ impl Replica {
         let mut rows = 0;
         for _ in 0..6 {
             let Some(request) = self.replication(name).1 else { break };
-            for preparation in source::prepare(&self.view(), &request, self.clock_ms)? {
+            for preparation in
+                source::prepare(&self.view(), &request, ClusterTime::from_millis(self.clock_ms))?
+            {
                 self.run(preparation.command)?;
             }
-            for page in source::read_pages(&self.view(), FEATURES, &request, self.clock_ms)? {
+            for page in source::read_pages(
+                &self.view(),
+                FEATURES,
+                &request,
+                ClusterTime::from_millis(self.clock_ms),
+            )? {
                 rows += page.rows.len();
                 self.receive(name, &page.encode_to_vec())?;
             }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use ratoon_client::{Client, Code, CollectionName, Grants, Name, NodeId, Profile, v1};
 use ratoon_core::store::read;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::Keyring;
+use ratoon_model::types::{Keyring, UnixTime};
 use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 
 use crate::security::bad_input::callers::{Api, bind, failure_of, profile, runtime};
@@ -141,7 +141,9 @@ pub async fn attack(cluster: &Cluster, stolen: &Identity, authority: &Certificat
     for name in ["admin", "thief"] {
         let name = Name::parse("client", name).unwrap();
         let key = PrivateKey::generate().unwrap();
-        let forged = authority.issue_client(&name, &key.public(), now_unix_ms()).unwrap();
+        let forged = authority
+            .issue_client(&name, &key.public(), UnixTime::from_millis(now_unix_ms()))
+            .unwrap();
         let forged = Profile { key_pem: key.pem(), ..profile(cluster) }.with_certificates(&forged);
         assert_eq!(plain_request(cluster, &forged).await, Err(Code::Unauthenticated));
         let renewed = Client::connect(&forged).unwrap().renew_certificate().await;
@@ -209,7 +211,11 @@ fn an_outdated_certificate_can_only_be_renewed_and_only_while_its_client_is_enab
     let key = PrivateKey::generate().unwrap();
     let file = cluster.directory().join("app.toml");
     let issued_before = |days: u64| {
-        let issued = authority.issue_client(&name, &key.public(), now_unix_ms() - days * DAY_MS);
+        let issued = authority.issue_client(
+            &name,
+            &key.public(),
+            UnixTime::from_millis(now_unix_ms() - days * DAY_MS),
+        );
         let profile = Profile { key_pem: key.pem(), ..profile(&cluster) };
         profile.with_certificates(&issued.unwrap()).save_as(&file).unwrap();
         Profile::read(&file).unwrap()

@@ -114,7 +114,7 @@ impl Accounting {
     /// Applies a command between two entries of the log. It takes no index.
     fn insert(&mut self, command: Command) -> Result<()> {
         let request = encode_request(&Request::from(command));
-        let payload = Payload::Command(encode_entry(self.state.time().monotonic_ms, &request));
+        let payload = Payload::Command(encode_entry(self.state.time().monotonic, &request));
         let entry =
             Committed { index: self.state.applied() + 1, term: self.state.applied_term(), payload };
         let mut batch = Batch::default();
@@ -384,6 +384,7 @@ fn message<M: Message + Default>(row: &[u8]) -> Result<M> {
 #[cfg(test)]
 mod tests {
     use ratoon_core::store::{Genesis, genesis};
+    use ratoon_model::types::UnixTime;
     use ratoon_model::types::{
         Addresses, ClusterId, CollectionName, FIRST_LEVEL, Keyring, Node, NodeId, RegisteredClient,
     };
@@ -404,7 +405,7 @@ mod tests {
                 priority: 0,
             },
             keyring: Keyring::of_node((id, [0; 32])),
-            created_unix_ms: 1,
+            created_at: UnixTime::from_millis(1),
             client: RegisteredClient::first([0; 32]),
             feature_level: FIRST_LEVEL,
         }))?;
@@ -414,7 +415,8 @@ mod tests {
 
         let mut batch = Batch::default();
         let key = [&1_u64.to_be_bytes()[..], b"key\x00\x01", &[0xff; 8]].concat();
-        let stamp = stored::Stamp { visible: stored::Visible::AtOnce, unix_ms: 1 };
+        let stamp =
+            stored::Stamp { visible: stored::Visible::AtOnce, unix_time: UnixTime::from_millis(1) };
         batch.put(Family::Records, key, stored::encode_record(Record::Tombstone, stamp));
         accounting.db.write(&batch)?;
         let violation = accounting.compare().err().context("it was not found")?;

@@ -68,13 +68,13 @@ impl Model {
         }
         let (time, request) = codec::decode_entry(bytes.clone())?;
         if request.is_empty() {
-            self.reference.skip(time);
+            self.reference.skip(time.as_millis());
             return Ok(Some((entry.index, Ok(Prediction::Done))));
         }
         let request = match decode_valid(request) {
             Ok(request) => request,
             Err(error) => {
-                self.reference.skip(time);
+                self.reference.skip(time.as_millis());
                 return Ok(Some((entry.index, Err(Failure::from(error).code))));
             }
         };
@@ -85,10 +85,10 @@ impl Model {
             _ => request.session.is_none(),
         };
         if self.is_limited_to_clients && is_of_others(&request.command) {
-            self.reference.skip(time);
+            self.reference.skip(time.as_millis());
             return Ok(None);
         }
-        let answer = self.reference.apply(time, &request);
+        let answer = self.reference.apply(time.as_millis(), &request);
         Ok(is_modelled(&request.command).then_some(answer))
     }
 

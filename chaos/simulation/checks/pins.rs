@@ -48,7 +48,7 @@ impl Pins {
     ) -> Result<()> {
         let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
         let Ok((time, request)) = codec::decode_entry(bytes.clone()) else { return Ok(()) };
-        self.time_ms = self.time_ms.max(time);
+        self.time_ms = self.time_ms.max(time.as_millis());
         let Ok(request) = codec::decode_request(request) else { return Ok(()) };
         match request.command {
             Command::SetPin(pin) => {

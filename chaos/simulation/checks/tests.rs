@@ -9,8 +9,9 @@ use ratoon_history::{Effect, History, Outcome, linearizable};
 use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, Digest,
-    EncodedResponse, Node, NodeId, Payload, Pin, Request, SnapshotId, Write, WriteBatch,
+    Action, Addresses, ClusterId, ClusterTime, CollectionName, Command, Committed, Condition,
+    Digest, EncodedResponse, Node, NodeId, Payload, Pin, Request, SnapshotId, UnixTime, Write,
+    WriteBatch,
 };
 use ratoon_model::{codec, manifest};
 use ratoon_snapshot::proto::PullRequest;
@@ -41,7 +42,7 @@ const TWO: NodeId = NodeId(2);
 fn a_wrong_answer_and_a_lost_command_are_detected() {
     let request = codec::encode_request(&Request::from(Command::OPEN_SESSION));
     let time = crate::cluster::EPOCH_MS;
-    let payload = Payload::Command(codec::encode_entry(time, &request));
+    let payload = Payload::Command(codec::encode_entry(ClusterTime::from_millis(time), &request));
     let entry = Committed { index: 2, term: 1, payload };
     let mut model = Model::default();
     model.follow(std::slice::from_ref(&entry)).unwrap();
@@ -61,7 +62,7 @@ fn records_that_a_leader_accepts_for_a_full_disk_are_detected() {
     let entry = |write: Write| {
         let command = Command::write([write].into());
         let request = codec::encode_request(&Request::from(command));
-        let data = codec::encode_entry(1, &request);
+        let data = codec::encode_entry(ClusterTime::from_millis(1), &request);
         // Field 4 of an entry is its data.
         let bytes = [&[0x22, u8::try_from(data.len()).unwrap()], &data[..]].concat().into();
         LogWrite { entries: vec![LogEntry { index: 9, term: 4, bytes }], hard_state: None }
@@ -176,7 +177,8 @@ fn a_state_that_loses_flushed_data_is_detected() {
 #[test]
 fn a_compaction_beyond_the_durable_state_or_a_pin_is_detected() {
     let start = LogStart { index: 10, term: 1 };
-    let pin = |receiver, index| Pin { receiver, index, snapshot: None, renewed_ms: 0 };
+    let pin =
+        |receiver, index| Pin { receiver, index, snapshot: None, renewed_at: ClusterTime::ZERO };
     compaction::check(ONE, start, 10, &[pin(TWO, 10)]).unwrap();
     compaction::check(ONE, start, 9, &[]).unwrap_err();
     compaction::check(ONE, start, 10, &[pin(TWO, 9)]).unwrap_err();
@@ -289,8 +291,8 @@ fn status(state: TransferState) -> TransferStatus {
         received_bytes: 0,
         stall_reason: String::new(),
         message_bytes: 0,
-        started_unix_ms: 0,
-        finished_unix_ms: 0,
+        started_at: UnixTime::ZERO,
+        finished_at: UnixTime::ZERO,
     }
 }
 
@@ -307,7 +309,7 @@ fn a_transfer_that_does_not_end_is_detected_on_both_sides() {
 
 #[test]
 fn a_pin_that_remains_or_has_no_known_receiver_is_detected() {
-    let pin = |receiver| Pin { receiver, index: 7, snapshot: None, renewed_ms: 0 };
+    let pin = |receiver| Pin { receiver, index: 7, snapshot: None, renewed_at: ClusterTime::ZERO };
     let address = String::new;
     let addresses =
         Addresses { raft: address(), bulk: address(), api: address(), ..Default::default() };
@@ -333,17 +335,23 @@ fn a_pin_that_is_released_too_early_is_detected() {
     {
         let mut pins = pins::Pins::default();
         for renewed in [1_000, 2_000] {
-            pins.follow(&set(renewed), 500, |_, _| false).unwrap();
+            pins.follow(&set(ClusterTime::from_millis(renewed)), 500, |_, _| false).unwrap();
         }
-        let followed = pins.follow(&release(2_000 + released), 500, |_, _| is_excused);
+        let followed =
+            pins.follow(&release(ClusterTime::from_millis(2_000 + released)), 500, |_, _| {
+                is_excused
+            });
         assert_eq!(followed.is_err(), is_early);
-        pins.follow(&release(2_000), 500, |_, _| false).unwrap();
+        pins.follow(&release(ClusterTime::from_millis(2_000)), 500, |_, _| false).unwrap();
     }
     for (applied, is_early) in [(1, true), (2, false)] {
         let mut pins = pins::Pins::default();
-        pins.follow(&set(1_000), 500, |_, _| true).unwrap();
+        pins.follow(&set(ClusterTime::from_millis(1_000)), 500, |_, _| true).unwrap();
         pins.note_release((3, 1), applied);
-        assert_eq!(pins.follow(&release(2_000), 500, |_, _| true).is_err(), is_early);
+        assert_eq!(
+            pins.follow(&release(ClusterTime::from_millis(2_000)), 500, |_, _| true).is_err(),
+            is_early
+        );
     }
 }
 

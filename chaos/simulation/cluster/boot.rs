@@ -17,7 +17,7 @@ use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
 use ratoon_model::types::{
-    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient,
+    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient, UnixTime,
 };
 use ratoon_raft::{Config, Core};
 use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
@@ -54,7 +54,7 @@ impl Cluster {
             cluster: self.id,
             node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },
             keyring: keys::first_keyring(),
-            created_unix_ms: EPOCH_MS,
+            created_at: UnixTime::from_millis(EPOCH_MS),
             client: RegisteredClient::first([0; 32]),
             feature_level: FIRST_LEVEL,
         }
@@ -260,7 +260,7 @@ impl Cluster {
             pending: BTreeMap::new(),
             next_request_id: 0,
             calls: BTreeMap::new(),
-            membership: MembershipWatch::new(node, book, now.monotonic_ms),
+            membership: MembershipWatch::new(node, book, now.instant),
             commit_clock: CommitClock::new(time, now),
             bulk,
             source,

@@ -451,7 +451,7 @@ impl Cluster {
         }
         let now = self.machine(receiver).now(self.now_us);
         let reads = self.machine_mut(receiver).alive().bulk.receiver.reads_at(now);
-        if reads.is_none_or(|at| at > now.instant()) {
+        if reads.is_none_or(|at| at > now.instant) {
             self.push(STALL_US / 10, Event::Link(name, LinkEvent::Pump(stream)));
             return Ok(());
         }

@@ -27,7 +27,7 @@ impl BulkSender {
 
 impl Cluster {
     pub(super) fn handle_sender(&mut self, node: NodeId, input: Input) -> Result<()> {
-        let now = self.machine(node).now(self.now_us).instant();
+        let now = self.machine(node).now(self.now_us).instant;
         self.machine_mut(node).alive().source.sender.handle(now, input);
         self.execute_sender_outputs(node)
     }
@@ -37,7 +37,7 @@ impl Cluster {
         let now = self.machine(node).now(self.now_us);
         let source = &mut self.machine_mut(node).alive().source;
         if source.timer_us.take_if(|at| *at <= now_us).is_some() {
-            source.sender.handle_timer(now.instant());
+            source.sender.handle_timer(now.instant);
         }
         self.execute_sender_outputs(node)
     }
@@ -82,7 +82,7 @@ impl Cluster {
                 }
             }
         }
-        let now = self.machine(node).now(self.now_us).instant();
+        let now = self.machine(node).now(self.now_us).instant;
         let source = &mut self.machine_mut(node).alive().source;
         let due_at = source.sender.next_timer(now);
         if let Some(due_us) = due_at.map(|due| due.as_millis() * 1000)

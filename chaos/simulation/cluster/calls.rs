@@ -1,13 +1,15 @@
 //! Calls between nodes, and the handling of received messages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::FEATURES;
 use ratoon_core::replica::calls::{self, Call, Known};
-use ratoon_core::replica::timing::EXCHANGE_MS_MAX;
+use ratoon_core::replica::timing::EXCHANGE_TIMEOUT;
 use ratoon_core::replica::{Question, frames};
 use ratoon_model::codec::peer::decode_envelope;
 use ratoon_model::limits::RAFT_IDLE_TIMEOUT;
@@ -189,9 +191,9 @@ impl Cluster {
             }
         };
         let draw = |most| self.random.between(0, most);
-        let pause_ms = connection.dialler.pause_ms(lasted_us / 1_000, draw);
+        let pause = connection.dialler.pause(Duration::from_millis(lasted_us / 1_000), draw);
         connection.established = None;
-        connection.next_attempt_us = now_us + pause_ms * 1_000;
+        connection.next_attempt_us = now_us + milliseconds(pause) * 1_000;
         true
     }
 
@@ -359,18 +361,24 @@ impl Cluster {
     }
 
     pub(super) fn watch_membership(&mut self, node: NodeId) {
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        let now = self.machine(node).now(self.now_us).instant;
         self.seek(node);
         self.save_seeds(node);
         let process = self.machine_mut(node).alive();
         let raft_status = process.core.status();
         let condition = process.live.health.condition();
-        match process.membership.next(now_ms, raft_status, &process.nodes, condition) {
+        match process.membership.next(now, raft_status, &process.nodes, condition) {
             None => self.membership_answered(node, None),
             Some(Question::Addresses(to)) => {
                 let known = calls::encode_known(process.known_with_candidate());
                 let request = calls::encode_body(peer_request::Body::Addresses(known));
-                self.call(node, to, request, Some(EXCHANGE_MS_MAX), CallFor::Membership);
+                self.call(
+                    node,
+                    to,
+                    request,
+                    Some(milliseconds(EXCHANGE_TIMEOUT)),
+                    CallFor::Membership,
+                );
             }
             Some(Question::Request(Some(to), request)) => {
                 let limit_ms = Some(self.settings.request_timeout_ms);
@@ -392,7 +400,11 @@ impl Cluster {
         self.trace.describe(self.now_us, node, || format!("membership: {answer:?}"));
         match self.machine_mut(node).alive().membership.answered(answer) {
             Ok(pause_ms) => {
-                self.push_machine(node, pause_ms * 1_000, MachineEvent::WatchMembership);
+                self.push_machine(
+                    node,
+                    milliseconds(pause_ms * 1_000),
+                    MachineEvent::WatchMembership,
+                );
             }
             Err(_) => self.retire(node),
         }

@@ -1,6 +1,9 @@
 //! Starts and ends faults, and finally ends all of them.
 
+use std::time::Duration;
+
 use anyhow::Result;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::host::FileOptions;
 use ratoon_model::storage::Storage;
 use ratoon_model::types::{NodeId, Role, SnapshotId};
@@ -333,8 +336,8 @@ impl Cluster {
     /// Isolates a node that has just stored a pack, so that it does not see the pack's row before
     /// the upload deadline has passed.
     pub fn isolate_past_upload_deadline(&mut self, node: NodeId) {
-        let FileOptions { upload_ms, grace_ms, .. } = self.settings.files;
-        self.isolate(node, 1_000 * (upload_ms + grace_ms + 2_000));
+        let FileOptions { upload_ttl, grace, .. } = self.settings.files;
+        self.isolate(node, 1_000 * milliseconds(upload_ttl + grace + Duration::from_secs(2)));
     }
 
     pub(super) fn isolate(&mut self, node: NodeId, length_us: u64) {

@@ -6,9 +6,11 @@ mod stalls;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use ratoon_api::parse::milliseconds;
 use ratoon_core::host::Host;
-use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age_ms};
+use ratoon_core::replica::{ChannelSample, Dialled, PeerChannels, data_age};
 use ratoon_core::store::read;
 use ratoon_model::proto::v1::{self, NodeRole};
 use ratoon_model::storage::StateStorage;
@@ -45,7 +47,7 @@ fn transfer(pull: &TransferStatus) -> v1::Transfer {
 impl Cluster {
     /// Notes which other members a node can reach. Both channels to a peer are up or down together.
     pub(super) fn sample_channels(&mut self, node: NodeId) {
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
+        let now = self.machine(node).now(self.now_us).instant;
         let process = self.machine_mut(node).alive();
         let mut known = std::mem::take(&mut process.channels);
         let mut peers = process.book.others();
@@ -54,9 +56,8 @@ impl Cluster {
             let is_up = self.is_responsive(peer) && self.network.is_connected(node, peer);
             let dialled = if is_up { Dialled::Up } else { Dialled::Down(None) };
             let sample = ChannelSample { address, dialled, connections: Vec::new() };
-            let mut channels =
-                known.remove(&peer).unwrap_or_else(|| PeerChannels::new(peer, now_ms));
-            channels.handle_samples(now_ms, sample.clone(), sample);
+            let mut channels = known.remove(&peer).unwrap_or_else(|| PeerChannels::new(peer, now));
+            channels.handle_samples(now, sample.clone(), sample);
             self.machine_mut(node).alive().channels.insert(peer, channels);
         }
     }
@@ -76,7 +77,7 @@ impl Cluster {
         let now = machine.now(self.now_us);
         let view = process.live.current().map(|(_, db)| db.view());
         let last_unix_ms =
-            view.as_deref().and_then(|view| read::time(view).ok()).map(|time| time.unix_ms);
+            view.as_deref().and_then(|view| read::time(view).ok()).map(|time| time.unix);
         let pull = process.bulk.receiver.status(now).filter(|pull| !pull.state.is_final());
         v1::NodeStatus {
             id: node.0,
@@ -94,12 +95,15 @@ impl Cluster {
             commit_index: core.commit_index(),
             spare_disk_bytes: core.spare_disk_bytes(),
             sync_ms: core.sync_latency().map(milliseconds),
-            data_age_ms: last_unix_ms.map(|unix_ms| data_age_ms(core.caught_up_at(), unix_ms, now)),
+            data_age_ms: last_unix_ms
+                .map(|unix_ms| data_age(core.caught_up_at(), unix_ms, now))
+                .map(milliseconds),
             clock_ahead_ms: core.clock_ahead_ms(),
-            clock_unconfirmed_ms: view
-                .as_deref()
-                .and_then(|view| read::clock_unconfirmed_ms(view).ok())
-                .unwrap_or(0),
+            clock_unconfirmed_ms: milliseconds(
+                view.as_deref()
+                    .and_then(|view| read::clock_unconfirmed(view).ok())
+                    .unwrap_or(Duration::ZERO),
+            ),
             feature_level: view.as_deref().and_then(|it| read::feature_level(it).ok()).unwrap_or(0),
             supported_levels: Some(process.live.release.levels),
             integrity: Some(process.live.health.status()),
@@ -111,8 +115,8 @@ impl Cluster {
 
     /// What a node reports now; nothing if it is down.
     fn conditions(&self, node: NodeId) -> Vec<v1::HealthCondition> {
-        let now_ms = self.machine(node).now(self.now_us).monotonic_ms;
-        self.host(node).map(|host| host.jobs().conditions.list(now_ms)).unwrap_or_default()
+        let now = self.machine(node).now(self.now_us).instant;
+        self.host(node).map(|host| host.jobs().conditions.list(now)).unwrap_or_default()
     }
 
     /// Fails with a health condition of the node that has not cleared yet, if there is one.

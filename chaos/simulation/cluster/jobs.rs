@@ -1,13 +1,15 @@
 //! Runs the core's background jobs in each node. Whatever they await becomes a simulation event.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::FutureExt;
 use futures::channel::oneshot::Sender;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::host::{Host, JobOptions, Priority, ScrubOptions};
-use ratoon_core::replica::timing::scrub_call_ms_max;
+use ratoon_core::replica::timing::scrub_call_timeout;
 use ratoon_core::replica::{ApplyOutput, calls};
 use ratoon_model::types::{Code, Failure, Index, NodeId, Role};
 use ratoon_raft::{Answer, ClientRequest, Condition, Input, RequestId};
@@ -19,7 +21,7 @@ use super::{Ask, Caller, Cluster};
 use crate::world::{Effect, NodeHost, NodeParts, Owner, Readings, Reply, at_once};
 
 const NO_SCRUBS: ScrubOptions =
-    ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 1 << 20 };
+    ScrubOptions { every: Duration::ZERO, bytes_per_second: 1 << 20, range_bytes: 1 << 20 };
 
 /// The jobs of a process. Its tasks are cancelled when this is dropped.
 pub struct Jobs {
@@ -128,15 +130,15 @@ impl Cluster {
         match effect {
             Effect::Call(to, call, reply) => {
                 // The transport usually notices a broken connection long before the timeout.
-                let limit_ms = match !self.calm && self.random.chance(100) {
-                    true => scrub_call_ms_max(&call),
-                    false => self.settings.request_timeout_ms,
+                let limit = match !self.calm && self.random.chance(100) {
+                    true => scrub_call_timeout(&call),
+                    false => Duration::from_millis(self.settings.request_timeout_ms),
                 };
                 self.call(
                     node,
                     to,
                     calls::encode_scrub(call),
-                    Some(limit_ms),
+                    Some(milliseconds(limit)),
                     CallFor::Scrub(reply),
                 );
             }

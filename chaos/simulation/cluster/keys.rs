@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ratoon_core::store::read;
 use ratoon_model::limits::CROSS_CERTIFICATES_MAX;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey};
+use ratoon_model::types::{Admission, JoinKeys, Keyring, NodeId, NodeKey, UnixTime};
 
 use super::Cluster;
 use super::boot::FOUNDER;
@@ -26,7 +26,7 @@ fn secret(rotations: u64) -> Bytes {
 }
 
 pub fn first_keyring() -> Keyring {
-    with_new_authority(Keyring::of_node((FOUNDER, key(0))).rotated(0))
+    with_new_authority(Keyring::of_node((FOUNDER, key(0))).rotated(UnixTime::ZERO))
 }
 
 /// Completes a keyring that was rotated.

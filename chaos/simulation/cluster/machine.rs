@@ -12,7 +12,7 @@ use ratoon_core::replica::{
 };
 use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
 use ratoon_model::types::{
-    Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId,
+    Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId, UnixTime,
 };
 use ratoon_raft::{Condition, Core, Input, Offer, RequestId};
 use ratoon_snapshot::manifest::Manifest;
@@ -191,7 +191,7 @@ impl Machine {
     pub fn now(&self, now_us: u64) -> Now {
         let monotonic_ms = now_us / 1000;
         let unix_ms = (EPOCH_MS + monotonic_ms).saturating_add_signed(self.skew_ms);
-        Now { monotonic_ms, unix_ms }
+        Now { instant: Instant::from_millis(monotonic_ms), unix: UnixTime::from_millis(unix_ms) }
     }
 
     /// The end of the current pause, if there is one.

@@ -2,6 +2,7 @@
 //! server's API, without cryptography.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures::FutureExt;
@@ -93,17 +94,17 @@ impl Cluster {
     fn shake_hands(&mut self, node: NodeId, host: &Arc<dyn Host>) -> Result<bool> {
         let mut is_new = false;
         let process = self.machine_mut(node).alive();
-        let presented = process.api.certificate.current(host, |keyring, now_unix_ms| {
+        let presented = process.api.certificate.current(host, |keyring, now| {
             is_new = true;
-            Ok(Issued::new(keyring, now_unix_ms))
+            Ok(Issued::new(keyring, now))
         });
         // Only a removed node fails.
         let Ok(issued) = presented else { return Ok(false) };
         let is_renewed = std::mem::replace(&mut process.api.has_issued, true) && is_new;
         self.figures.certificates_renewed += u64::from(is_renewed);
         let is_current = issued.rotations == host.live().register().keyring.rotations
-            && issued.expires_unix_ms > host.now().unix_ms
-            && issued.expires_unix_ms > host.local_time().unix_ms;
+            && issued.expires_at > host.now().unix
+            && issued.expires_at > host.local_time().unix;
         ensure!(is_current, "node {node} presents an outdated certificate: {issued:?}");
         Ok(true)
     }
@@ -128,7 +129,12 @@ async fn serve(
             let client = authorize(host, &operator_name()).await?;
             let secret_hash = keys::key(number);
             let ttl_ms = TOKEN_TTL_MS;
-            let token = NewToken { secret_hash, ttl_ms, learner, host: String::new() };
+            let token = NewToken {
+                secret_hash,
+                ttl: Duration::from_millis(ttl_ms),
+                learner,
+                host: String::new(),
+            };
             admin::create_token(host, &client, None, token).await?;
         }
         Operation::Enroll { number, addresses, levels, old } => {
@@ -152,10 +158,16 @@ async fn serve(
         }
         Operation::Rotate { old } => {
             let client = authorize(host, &operator_name()).await?;
-            admin::rotate_authority(host, &client, None, 0, |newest, grace_ends_unix_ms| {
-                let rotated = old.as_deref().unwrap_or(newest).rotated(grace_ends_unix_ms);
-                Ok(keys::with_new_authority(rotated))
-            })
+            admin::rotate_authority(
+                host,
+                &client,
+                None,
+                Duration::ZERO,
+                |newest, grace_ends_at| {
+                    let rotated = old.as_deref().unwrap_or(newest).rotated(grace_ends_at);
+                    Ok(keys::with_new_authority(rotated))
+                },
+            )
             .await?;
         }
         Operation::Change(name, change) => {

@@ -121,7 +121,7 @@ impl Cluster {
         let now = machine.now(self.now_us);
         let process = machine.process.as_ref().expect("it lives");
         let shown = process.commit_clock.now(now);
-        match shown.unix_ms.abs_diff(now.unix_ms) > 2 * CLOCK_SKEW_MS_MAX {
+        match shown.unix.as_millis().abs_diff(now.unix.as_millis()) > 2 * CLOCK_SKEW_MS_MAX {
             true => Err(format!("the clock of the cluster shows {shown:?} instead of {now:?}")),
             false => Ok(()),
         }

@@ -7,6 +7,8 @@
 //! checksums detect. A snapshot would copy the corruption, so it is built as if the bit had flipped
 //! just afterwards.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use ratoon_core::features::files;
@@ -148,7 +150,7 @@ impl Cluster {
         let range_bytes_max = if hides_from_checksums { 2_000 } else { 400_000 };
         self.rot = Some(Rot {
             options: ScrubOptions {
-                every_ms,
+                every: Duration::from_millis(every_ms),
                 bytes_per_second: 1 << 20,
                 range_bytes: random.magnitude(300, range_bytes_max),
             },

@@ -79,7 +79,7 @@ impl Cluster {
             && let Some(due_at) = wake_at
         {
             // The server's timer rounds up to the next millisecond.
-            let delay_us = (due_at.as_millis() + 1 - now.monotonic_ms) * 1000;
+            let delay_us = (due_at.as_millis() + 1 - now.instant.as_millis()) * 1000;
             self.push_machine(node, delay_us, MachineEvent::Timeout(due_at));
         }
         self.dispatch_outputs(node)

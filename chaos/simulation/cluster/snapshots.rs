@@ -81,10 +81,10 @@ impl Cluster {
             metadata: manifest::metadata(state.conf_state()),
             chunk_bytes,
             parts: described.collect(),
-            created_unix_ms: now.unix_ms,
+            created_at: now.unix,
         };
         let (id, encoded) = encode_manifest(&manifest)?;
-        let stored = machine.disk.store.insert(&manifest, parts.clone(), now.instant());
+        let stored = machine.disk.store.insert(&manifest, parts.clone(), now.instant);
         let offer = stored.ok().and_then(|stored| machine.alive().snapshots.offer(stored.id));
         machine.disk.forget_removed();
         let Some(offer) = offer else {

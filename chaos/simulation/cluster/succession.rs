@@ -14,7 +14,7 @@ use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::storage::{Generations, StateStorage, Storage};
-use ratoon_model::types::{Keyring, Node, NodeId, Role};
+use ratoon_model::types::{Keyring, Node, NodeId, Role, UnixTime};
 use ratoon_testkit::memory::Machine;
 
 use super::boot::addresses;
@@ -83,11 +83,15 @@ impl Cluster {
         let authorities = [authority(&db)?, before];
         let old = authorities[0].keyring.clone().unwrap_or_default();
         let view = db.view();
-        let now_unix_ms = self.machine(survivor).now(self.now_us).unix_ms;
-        let epoch = epochs::first_index(replayed.index, now_unix_ms) + offset;
+        let now = self.machine(survivor).now(self.now_us).unix;
+        let epoch = epochs::first_index(replayed.index, now) + offset;
         let id = epochs::first_node(old.last_node);
-        let take_over = take_over(epoch, super::EPOCH_MS + self.now_us / 1_000, &authorities)
-            .with_lineage(&authorities, &BTreeSet::new());
+        let take_over = take_over(
+            epoch,
+            UnixTime::from_millis(super::EPOCH_MS + self.now_us / 1_000),
+            &authorities,
+        )
+        .with_lineage(&authorities, &BTreeSet::new());
         let keyring = old.taken_over(Keyring::of_node((id, keys::key(0))), take_over);
         let packs = self.environment.packs(self.site, survivor).content().clone();
         let is_lost =

@@ -1,8 +1,9 @@
 //! Long-running tasks of a node.
 
 use anyhow::{Context, Result, anyhow, bail};
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::integrity;
-use ratoon_core::replica::timing::{FLUSH_DELETIONS_EVERY_MS, PREPARE_PAUSE_MS};
+use ratoon_core::replica::timing::{FLUSH_DELETIONS_EVERY, PREPARE_PAUSE};
 use ratoon_core::replica::{PrepareError, Task};
 use ratoon_core::store::stored::{self, Applied};
 use ratoon_model::kv::Family;
@@ -15,8 +16,8 @@ use ratoon_snapshot::proto::receiver::Input as ReceiverInput;
 use super::Cluster;
 use super::machine::{Disk, MachineEvent};
 
-const PREPARE_PAUSE_US: u64 = 1_000 * PREPARE_PAUSE_MS;
-pub const FLUSH_EVERY_US: u64 = 1_000 * FLUSH_DELETIONS_EVERY_MS;
+const PREPARE_PAUSE_US: u64 = 1_000 * milliseconds(PREPARE_PAUSE);
+pub const FLUSH_EVERY_US: u64 = 1_000 * milliseconds(FLUSH_DELETIONS_EVERY);
 
 impl Cluster {
     pub(super) fn start_task(&mut self, node: NodeId, task: Task) {
@@ -34,7 +35,7 @@ impl Cluster {
 
     pub(super) fn finish_task(&mut self, node: NodeId, task: &Task) -> Result<()> {
         self.maybe_break_disk(node, 1);
-        let now = self.machine(node).now(self.now_us).instant();
+        let now = self.machine(node).now(self.now_us).instant;
         let machine = self.machine_mut(node);
         let data = machine.disk.data.clone();
         let process = machine.alive();

@@ -1,9 +1,12 @@
 //! Random commands on a few contended names, keys and revisions, based on the model's content.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::store::DEFAULT_NAMESPACE;
 use ratoon_history::random::Random;
-use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MAX;
 use ratoon_model::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, TrimTimes};
 use ratoon_model::proto::v1::{RestoreRequest, RevokeAccessTokenRequest};
 use ratoon_model::types::{
@@ -123,7 +126,7 @@ impl<'a> Draw<'a> {
                 let has_ttl = tag.is_temporary_tag() || self.random.chance(200);
                 let ttl_ms = if has_ttl { self.random.magnitude(1, 10_000) } else { 0 };
                 let create = CreateTag { collection, tag, revision: self.revision() };
-                Command::create_tag_with_ttl(create, ttl_ms)
+                Command::create_tag_with_ttl(create, Duration::from_millis(ttl_ms))
             }
             4 => Command::drop_tag(self.name(), self.tag()),
             _ => Command::Expire(Expire::default()),
@@ -165,7 +168,7 @@ impl<'a> Draw<'a> {
                 CreateAccessToken {
                     client,
                     secret_hash,
-                    ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
+                    ttl_ms: milliseconds(ACCESS_TOKEN_TTL_MAX),
                     grants: Vec::new(),
                 }
                 .into()

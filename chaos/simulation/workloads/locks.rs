@@ -1,5 +1,7 @@
 //! Holders compete for one lock, while their commands are delayed and lost. A model predicts every response.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use ratoon_core::store::read::{self, describe};
 use ratoon_model::proto::v1;
@@ -55,7 +57,7 @@ impl Workload for Locks {
                     world.environment.lock().figures.locks += 1;
                     self.fences.push(*fence);
                 }
-                self.end = Some(now.deadline(RESERVED_MS));
+                self.end = Some(now.deadline(Duration::from_millis(RESERVED_MS)));
             }
             (Command::ReleaseLock(_), Ok(_)) => self.end = None,
             _ => {}
@@ -79,7 +81,7 @@ impl Workload for Locks {
                 (0, Some(fence)) => lock.renew_request(*fence).into(),
                 (1, Some(fence)) => lock.release_request(*fence).into(),
                 (2, Some(fence)) => Command::write([lock.guard(*fence)].into()),
-                _ => lock.acquire_request(LockTtl::from_ms(TTL_MS)?).into(),
+                _ => lock.acquire_request(LockTtl::new(Duration::from_millis(TTL_MS))?).into(),
             }
         };
         world.clusters[0].propose(command);

@@ -1,6 +1,7 @@
 //! A simulated node as the `Host` of the core's jobs. It passes their requests to its cluster as effects.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::channel::oneshot::{self, Sender};
@@ -8,6 +9,7 @@ use futures::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::objects::Objects;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::files::PackNotes;
 use ratoon_core::features::integrity::{Corruption, ScrubAnswer, ScrubCall};
 use ratoon_core::features::mirrors::Direct;
@@ -15,7 +17,7 @@ use ratoon_core::features::recovery;
 use ratoon_core::host::{
     Clock, Disk, Host, JobOptions, JobState, Place, Priority, Remote, Service,
 };
-use ratoon_core::replica::timing::APPLY_WAIT_MS;
+use ratoon_core::replica::timing::APPLY_WAIT;
 use ratoon_core::replica::{AddressBook, Live, LiveState, admit_rebuild};
 use ratoon_core::{SERVICES, ranges};
 use ratoon_model::kv::{KvError, View};
@@ -26,7 +28,9 @@ use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{
     Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError,
 };
-use ratoon_model::types::{BackupTraffic, Code, CommitTime, Failure, Index, Keyring, NodeId, Now};
+use ratoon_model::types::{
+    BackupTraffic, Code, CommitTime, Failure, Index, Instant, Keyring, NodeId, Now, UnixTime,
+};
 use ratoon_raft::{Answer, ClientRequest, Input, Route};
 use ratoon_snapshot::proto::receiver;
 use ratoon_snapshot::store::{MemorySnapshotStore, SnapshotStore};
@@ -97,7 +101,10 @@ pub struct NodeHost {
 impl NodeHost {
     pub fn boot(environment: Arc<Environment>, owner: Owner, parts: NodeParts) -> Arc<NodeHost> {
         let readings = Readings {
-            local_time: Now { monotonic_ms: environment.executor.now_us() / 1_000, unix_ms: 0 },
+            local_time: Now {
+                instant: Instant::from_millis(environment.executor.now_us() / 1_000),
+                unix: UnixTime::ZERO,
+            },
             now: CommitTime::default(),
             leads: false,
             applied_index: 0,
@@ -184,8 +191,8 @@ impl Clock for NodeHost {
         self.readings.lock().local_time
     }
 
-    async fn sleep(&self, ms: u64) {
-        self.environment.executor.sleep(1 + ms * 1_000).await;
+    async fn sleep(&self, duration: Duration) {
+        self.environment.executor.sleep(1 + milliseconds(duration) * 1_000).await;
     }
 }
 
@@ -293,7 +300,7 @@ impl Host for NodeHost {
         }
         let (waiting, applied) = oneshot::channel();
         self.effects.lock().push(Effect::AwaitApplied(index, waiting));
-        match select(applied, self.sleep(APPLY_WAIT_MS)).await {
+        match select(applied, self.sleep(APPLY_WAIT)).await {
             Either::Left(_) => Ok(()),
             Either::Right(_) => Err(Failure::new(Code::Unavailable, "this node lags")),
         }
@@ -407,7 +414,7 @@ impl Disk for NodeHost {
 
     /// The worst case of a salvaged state: it is readable, but has no rows.
     fn salvage(&self) -> Option<Arc<dyn View>> {
-        self.elapsed_ms().is_multiple_of(2).then(|| MemoryState::new().view())
+        self.instant().as_millis().is_multiple_of(2).then(|| MemoryState::new().view())
     }
 
     fn open_rebuild(&self) -> Result<Arc<dyn StagedState>, Failure> {

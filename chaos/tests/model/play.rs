@@ -11,8 +11,8 @@ use ratoon_model::codec;
 use ratoon_model::kv::View;
 use ratoon_model::limits::SESSIONS_MAX;
 use ratoon_model::types::{
-    Addresses, ClusterId, Command, Committed, Failure, Keyring, Node, NodeId, Payload, Purged,
-    RegisteredClient, Release, Request, ScanOptions,
+    Addresses, ClusterId, ClusterTime, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
+    Purged, RegisteredClient, Release, Request, ScanOptions, UnixTime,
 };
 use ratoon_simulation::model::draw::Draw;
 use ratoon_simulation::model::fields::decode_valid;
@@ -159,7 +159,7 @@ impl Stage {
                 priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
-            created_unix_ms: FOUNDED_MS,
+            created_at: UnixTime::from_millis(FOUNDED_MS),
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         };
@@ -178,7 +178,8 @@ impl Stage {
     /// Applies one step to the model and to both replicas, and compares the results.
     fn take(&mut self, step: &Step) -> Result<()> {
         let bytes = step.request.as_ref().map(codec::encode_request).unwrap_or_default();
-        let payload = Payload::Command(codec::encode_entry(step.time, &bytes));
+        let payload =
+            Payload::Command(codec::encode_entry(ClusterTime::from_millis(step.time), &bytes));
         let entry = Committed { index: self.model.index() + 1, term: 2, payload };
         let expected = match &step.request {
             Some(request) => match decode_valid(bytes) {

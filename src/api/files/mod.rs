@@ -16,6 +16,8 @@ mod upload;
 mod walk;
 mod writer;
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
@@ -78,7 +80,7 @@ pub trait ChunkSink: Send + Sync {
     fn store(&self, chunks: Vec<Chunk>) -> BoxFuture<'static, Result<(), Failure>>;
 
     /// A monotonic clock, by which an upload renews its chunks.
-    fn now_ms(&self) -> u64;
+    fn elapsed(&self) -> Duration;
 }
 
 fn malformed(problem: impl std::fmt::Display) -> Failure {

@@ -5,10 +5,11 @@
 //! its digest. So a corrupt prefix fails one transfer, and the next one starts at 0.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::limits::{KIB, MIB, PARTIAL_IDLE_MS_MAX, PARTIALS_OF_OWNER_BYTES_MAX};
+use crate::limits::{KIB, MIB, PARTIAL_IDLE_MAX, PARTIALS_OF_OWNER_BYTES_MAX};
 use crate::types::Digest;
 
 /// Size of the incomplete content that a receiver keeps for broken transfers: for all senders, and
@@ -50,7 +51,7 @@ pub enum PartialError {
 struct Partial {
     size: usize,
     bytes: Vec<u8>,
-    used_ms: u64,
+    used_at: Duration,
 }
 
 impl<Owner> Default for Partials<Owner> {
@@ -94,7 +95,7 @@ impl<Owner: Ord + Clone> Partials<Owner> {
         &mut self,
         owner: &Owner,
         piece: Piece,
-        now_ms: u64,
+        elapsed: Duration,
     ) -> Result<Option<Bytes>, PartialError> {
         let Piece { digest, size, offset, bytes } = piece;
         if size > self.owner_bytes_max() || offset.saturating_add(bytes.len()) > size {
@@ -109,13 +110,13 @@ impl<Owner: Ord + Clone> Partials<Owner> {
             return Err(PartialError::Gap { offset, kept });
         }
         if is_new {
-            self.make_room(owner, charge(size), now_ms);
+            self.make_room(owner, charge(size), elapsed);
         }
         let partials = self.owners.entry(owner.clone()).or_default();
-        let new = || Partial { size, bytes: Vec::with_capacity(size), used_ms: now_ms };
+        let new = || Partial { size, bytes: Vec::with_capacity(size), used_at: elapsed };
         let partial = partials.entry(digest).or_insert_with(new);
         partial.bytes.extend_from_slice(bytes.get(kept - offset..).unwrap_or_default());
-        partial.used_ms = now_ms;
+        partial.used_at = elapsed;
         if partial.bytes.len() < size {
             return Ok(None);
         }
@@ -124,35 +125,35 @@ impl<Owner: Ord + Clone> Partials<Owner> {
 
     /// Caches complete content on the sending side, in case its receiver has to ask for the rest.
     /// Use it if the sender cannot produce the same bytes again.
-    pub fn keep(&mut self, owner: &Owner, digest: Digest, bytes: Vec<u8>, now_ms: u64) {
+    pub fn keep(&mut self, owner: &Owner, digest: Digest, bytes: Vec<u8>, elapsed: Duration) {
         let size = bytes.len();
         self.remove(owner, &digest);
         if size <= self.owner_bytes_max() {
-            self.make_room(owner, charge(size), now_ms);
-            let partial = Partial { size, bytes, used_ms: now_ms };
+            self.make_room(owner, charge(size), elapsed);
+            let partial = Partial { size, bytes, used_at: elapsed };
             self.owners.entry(owner.clone()).or_default().insert(digest, partial);
         }
     }
 
     /// Keeps content from expiring while it is being sent.
-    pub fn renew(&mut self, owner: &Owner, digest: &Digest, now_ms: u64) {
+    pub fn renew(&mut self, owner: &Owner, digest: &Digest, elapsed: Duration) {
         if let Some(partial) = self.owners.get_mut(owner).and_then(|all| all.get_mut(digest)) {
-            partial.used_ms = now_ms;
+            partial.used_at = elapsed;
         }
     }
 
     /// Frees partial content that has received no piece for a long time.
-    pub fn expire(&mut self, now_ms: u64) {
+    pub fn expire(&mut self, elapsed: Duration) {
         self.owners.retain(|_, partials| {
-            partials.retain(|_, partial| now_ms < partial.used_ms + PARTIAL_IDLE_MS_MAX);
+            partials.retain(|_, partial| elapsed < partial.used_at + PARTIAL_IDLE_MAX);
             !partials.is_empty()
         });
     }
 
     /// When the store is full, evicts from the owner that holds the most, so that none can displace
     /// all others.
-    fn make_room(&mut self, owner: &Owner, bytes: usize, now_ms: u64) {
-        self.expire(now_ms);
+    fn make_room(&mut self, owner: &Owner, bytes: usize, elapsed: Duration) {
+        self.expire(elapsed);
         while self.owners.get(owner).map_or(0, charged) + bytes > self.owner_bytes_max() {
             self.remove_oldest(owner);
         }
@@ -169,7 +170,7 @@ impl<Owner: Ord + Clone> Partials<Owner> {
 
     fn remove_oldest(&mut self, owner: &Owner) {
         let partials = self.owners.get(owner).into_iter().flatten();
-        if let Some((&digest, _)) = partials.min_by_key(|(_, partial)| partial.used_ms) {
+        if let Some((&digest, _)) = partials.min_by_key(|(_, partial)| partial.used_at) {
             self.remove(owner, &digest);
         }
     }
@@ -218,9 +219,9 @@ mod tests {
     fn content_continues_at_its_offset_and_leaves_when_it_is_complete() {
         let mut partials = Partials::default();
         let digest = Digest::of(CONTENT);
-        assert_eq!(partials.add(&"a", piece(0..4), 0), Ok(None));
+        assert_eq!(partials.add(&"a", piece(0..4), Duration::ZERO), Ok(None));
         assert_eq!(partials.offset(&"a", &digest), 4);
-        assert_eq!(partials.add(&"a", piece(4..10), 0).unwrap().unwrap(), CONTENT);
+        assert_eq!(partials.add(&"a", piece(4..10), Duration::ZERO).unwrap().unwrap(), CONTENT);
         assert!(partials.owners.is_empty());
     }
 
@@ -228,44 +229,44 @@ mod tests {
     fn repeated_bytes_are_skipped_and_a_gap_is_refused() {
         let mut partials = Partials::default();
         for range in [0..4, 1..3, 2..6] {
-            assert_eq!(partials.add(&"a", piece(range), 0), Ok(None));
+            assert_eq!(partials.add(&"a", piece(range), Duration::ZERO), Ok(None));
         }
         let gap = PartialError::Gap { offset: 7, kept: 6 };
-        assert_eq!(partials.add(&"a", piece(7..10), 0), Err(gap));
-        assert_eq!(partials.add(&"a", piece(5..10), 0).unwrap().unwrap(), CONTENT);
+        assert_eq!(partials.add(&"a", piece(7..10), Duration::ZERO), Err(gap));
+        assert_eq!(partials.add(&"a", piece(5..10), Duration::ZERO).unwrap().unwrap(), CONTENT);
     }
 
     #[test]
     fn an_owner_can_neither_see_nor_continue_the_content_of_another() {
         let mut partials = Partials::default();
-        partials.add(&"a", piece(0..4), 0).unwrap();
+        partials.add(&"a", piece(0..4), Duration::ZERO).unwrap();
         assert_eq!(partials.offset(&"b", &Digest::of(CONTENT)), 0);
         let gap = PartialError::Gap { offset: 4, kept: 0 };
-        assert_eq!(partials.add(&"b", piece(4..10), 0), Err(gap));
+        assert_eq!(partials.add(&"b", piece(4..10), Duration::ZERO), Err(gap));
     }
 
     #[test]
     fn a_wrong_beginning_spoils_only_one_transfer() {
         let mut partials = Partials::default();
-        partials.add(&"a", Piece { bytes: "oops".into(), ..piece(0..4) }, 0).unwrap();
-        assert_ne!(partials.add(&"a", piece(4..10), 0).unwrap().unwrap(), CONTENT);
+        partials.add(&"a", Piece { bytes: "oops".into(), ..piece(0..4) }, Duration::ZERO).unwrap();
+        assert_ne!(partials.add(&"a", piece(4..10), Duration::ZERO).unwrap().unwrap(), CONTENT);
         assert_eq!(partials.offset(&"a", &Digest::of(CONTENT)), 0);
-        partials.add(&"a", Piece { size: 99, ..piece(0..4) }, 0).unwrap();
-        assert_eq!(partials.add(&"a", piece(0..10), 0).unwrap().unwrap(), CONTENT);
+        partials.add(&"a", Piece { size: 99, ..piece(0..4) }, Duration::ZERO).unwrap();
+        assert_eq!(partials.add(&"a", piece(0..10), Duration::ZERO).unwrap().unwrap(), CONTENT);
     }
 
     #[test]
     fn content_expires_unless_it_is_continued() {
         let mut partials = Partials::default();
         let digest = Digest::of(CONTENT);
-        partials.add(&"a", piece(0..2), 0).unwrap();
-        partials.add(&"a", piece(2..4), 5).unwrap();
-        partials.expire(PARTIAL_IDLE_MS_MAX);
+        partials.add(&"a", piece(0..2), Duration::ZERO).unwrap();
+        partials.add(&"a", piece(2..4), Duration::from_millis(5)).unwrap();
+        partials.expire(PARTIAL_IDLE_MAX);
         assert_eq!(partials.offset(&"a", &digest), 4);
-        partials.renew(&"a", &digest, 9);
-        partials.expire(PARTIAL_IDLE_MS_MAX + 5);
+        partials.renew(&"a", &digest, Duration::from_millis(9));
+        partials.expire(PARTIAL_IDLE_MAX + Duration::from_millis(5));
         assert_eq!(partials.offset(&"a", &digest), 4);
-        partials.expire(PARTIAL_IDLE_MS_MAX + 9);
+        partials.expire(PARTIAL_IDLE_MAX + Duration::from_millis(9));
         assert_eq!(partials.offset(&"a", &digest), 0);
     }
 
@@ -274,7 +275,7 @@ mod tests {
         let mut partials = Partials::default();
         let fitting = (PARTIALS_OF_OWNER_BYTES_MAX / PARTIAL_BYTES_MIN) as u64;
         for number in 0..=fitting {
-            partials.add(&"a", beginning(number, 2), number).unwrap();
+            partials.add(&"a", beginning(number, 2), Duration::from_millis(number)).unwrap();
         }
         let offsets = [0, 1].map(|number| partials.offset(&"a", &beginning(number, 2).digest));
         assert_eq!(offsets, [0, 1]);
@@ -283,9 +284,15 @@ mod tests {
     #[test]
     fn a_full_store_takes_from_the_owner_that_has_the_most() {
         let mut partials = Partials::default();
-        partials.add(&0, piece(0..4), 0).unwrap();
+        partials.add(&0, piece(0..4), Duration::ZERO).unwrap();
         for owner in 1..100 {
-            partials.add(&owner, beginning(owner, PARTIALS_OF_OWNER_BYTES_MAX), owner).unwrap();
+            partials
+                .add(
+                    &owner,
+                    beginning(owner, PARTIALS_OF_OWNER_BYTES_MAX),
+                    Duration::from_millis(owner),
+                )
+                .unwrap();
             assert!(partials.owners.values().map(charged).sum::<usize>() <= PARTIALS_BYTES_MAX);
         }
         assert_eq!(partials.offset(&0, &Digest::of(CONTENT)), 4);
@@ -295,9 +302,11 @@ mod tests {
     fn what_a_sender_keeps_counts_against_the_same_limit() {
         let mut partials = Partials::default();
         let digest = Digest::of(CONTENT);
-        partials.keep(&"a", digest, CONTENT.to_vec(), 0);
+        partials.keep(&"a", digest, CONTENT.to_vec(), Duration::ZERO);
         assert_eq!(partials.beginning(&"a", &digest), CONTENT);
-        partials.add(&"a", beginning(0, PARTIALS_OF_OWNER_BYTES_MAX), 1).unwrap();
+        partials
+            .add(&"a", beginning(0, PARTIALS_OF_OWNER_BYTES_MAX), Duration::from_millis(1))
+            .unwrap();
         assert!(partials.beginning(&"a", &digest).is_empty());
     }
 
@@ -306,7 +315,7 @@ mod tests {
         let mut partials = Partials::default();
         let beyond = Piece { offset: usize::MAX, ..piece(0..4) };
         for piece in [beginning(0, usize::MAX), Piece { size: 3, ..piece(0..4) }, beyond] {
-            assert_eq!(partials.add(&"a", piece, 0), Err(PartialError::TooLarge));
+            assert_eq!(partials.add(&"a", piece, Duration::ZERO), Err(PartialError::TooLarge));
         }
     }
 }

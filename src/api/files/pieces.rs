@@ -1,6 +1,8 @@
 //! Content is sent in pieces, so that a broken connection loses less than one piece. This module
 //! splits content, and reassembles the pieces of a stream. It verifies nothing.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::compression::{compress, decompress, is_compressible};
@@ -36,7 +38,7 @@ impl Assembly {
         store: &mut Partials<Owner>,
         owner: &Owner,
         piece: Piece,
-        now_ms: u64,
+        elapsed: Duration,
     ) -> Result<Option<Bytes>, PartialError> {
         let Piece { digest, size, offset, .. } = piece;
         if offset.saturating_add(piece.bytes.len()) > size {
@@ -51,7 +53,7 @@ impl Assembly {
         }
         self.bytes.extend_from_slice(&piece.bytes);
         // Without the copy, the sender merely has more to resend after a disconnect.
-        let _copied = store.add(owner, piece, now_ms);
+        let _copied = store.add(owner, piece, elapsed);
         if self.bytes.len() != size {
             return Ok(None);
         }
@@ -150,7 +152,9 @@ mod tests {
     /// What a new stream with these pieces completes.
     fn stream(store: &mut Partials<()>, pieces: &[Piece]) -> Result<Option<Bytes>, PartialError> {
         let mut assembly = Assembly::default();
-        pieces.iter().try_fold(None, |_, piece| assembly.add(store, &(), piece.clone(), 0))
+        pieces
+            .iter()
+            .try_fold(None, |_, piece| assembly.add(store, &(), piece.clone(), Duration::ZERO))
     }
 
     #[test]
@@ -169,10 +173,10 @@ mod tests {
         let mut store = Partials::default();
         let mut slow = Assembly::default();
         let [first, second, third] = from(0).try_into().unwrap();
-        slow.add(&mut store, &(), first, 0).unwrap();
+        slow.add(&mut store, &(), first, Duration::ZERO).unwrap();
         assert_eq!(stream(&mut store, &from(0)), Ok(Some(content())));
-        slow.add(&mut store, &(), second, 0).unwrap();
-        assert_eq!(slow.add(&mut store, &(), third, 0), Ok(Some(content())));
+        slow.add(&mut store, &(), second, Duration::ZERO).unwrap();
+        assert_eq!(slow.add(&mut store, &(), third, Duration::ZERO), Ok(Some(content())));
     }
 
     #[test]

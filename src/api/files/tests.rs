@@ -1,5 +1,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures::FutureExt;
 use proptest::prelude::*;
@@ -32,8 +33,8 @@ impl ChunkSink for Memory {
         Box::pin(async { Ok(()) })
     }
 
-    fn now_ms(&self) -> u64 {
-        0
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
     }
 }
 

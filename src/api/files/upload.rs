@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 
 use super::{Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, content_bytes};
 use crate::limits::{
-    CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX, UPLOAD_RENEWAL_MS,
+    CHUNKS_PER_CALL_MAX, FILE_CHUNK_BYTES, LIST_CHUNKS_MAX, LISTS_PER_ENTRY_MAX, UPLOAD_RENEWAL,
 };
 use crate::types::{Code, Failure};
 use crate::v1::Awaited;
@@ -38,7 +39,7 @@ pub struct Upload {
     in_flight_max: usize,
     /// The lists that are being stored. They are stored in order, concurrently with the batches.
     listing: Option<InFlight>,
-    renewed_ms: u64,
+    renewed_at: Duration,
     progress: Progress,
 }
 
@@ -75,7 +76,7 @@ impl Upload {
         Upload {
             chunk_bytes: FILE_CHUNK_BYTES,
             meter: Meter::default(),
-            renewed_ms: sink.now_ms(),
+            renewed_at: sink.elapsed(),
             sink,
             batch: Default::default(),
             in_flight: Default::default(),
@@ -145,7 +146,7 @@ impl Upload {
     /// not have yet. Does nothing until a renewal is due. Without it, the sink could delete chunks
     /// that the upload relies on, because their files may have been deleted meanwhile.
     pub(super) async fn renew(&mut self, chunks: impl FnOnce() -> Vec<ChunkRef>) {
-        if self.sink.now_ms() < self.renewed_ms + UPLOAD_RENEWAL_MS {
+        if self.sink.elapsed() < self.renewed_at + UPLOAD_RENEWAL {
             return;
         }
         let mut chunks = chunks();
@@ -158,7 +159,7 @@ impl Upload {
                 break;
             }
         }
-        self.renewed_ms = self.sink.now_ms();
+        self.renewed_at = self.sink.elapsed();
     }
 
     async fn missing(&mut self, chunks: &[ChunkRef]) -> Result<Vec<ChunkRef>, Failure> {

@@ -2,6 +2,8 @@
 //! console show conditions only through this table, so a new row appears in all of them once a rule
 //! reports it.
 
+use std::time::Duration;
+
 pub use crate::v1::health_condition::Severity;
 
 macro_rules! conditions {
@@ -26,9 +28,9 @@ macro_rules! conditions {
                 match self { $(ConditionCode::$variant => Severity::$severity,)* }
             }
 
-            /// How long the condition must hold before it is reported, in milliseconds.
-            pub fn grace_ms(self) -> u64 {
-                match self { $(ConditionCode::$variant => $seconds * 1_000,)* }
+            /// How long the condition must hold before it is reported,.
+            pub fn grace(self) -> Duration {
+                match self { $(ConditionCode::$variant => Duration::from_secs($seconds),)* }
             }
 
             /// One sentence that says when it is true.

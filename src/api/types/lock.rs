@@ -10,20 +10,22 @@
 //! machine that is ahead.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{
     Action, Code, CollectionName, Failure, Index, ShownDuration, Write, escape, validate_key,
 };
-use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_TTL_MS_MAX};
+use crate::limits::{CLOCK_SKEW_MS_MAX, LOCK_TTL_MAX};
+use crate::parse::milliseconds;
 use crate::v1;
 
-/// Shortest time to live of a lock, ms.
-const LOCK_TTL_MS_MIN: u64 = 1_000;
-/// Grace period, ms: a holder keeps its lock this long beyond the time to live, which is enough for
+/// Shortest time to live of a lock.
+const LOCK_TTL_MIN: Duration = Duration::from_secs(1);
+/// Grace period: a holder keeps its lock this long beyond the time to live, which is enough for
 /// an election.
-const LOCK_GRACE_MS: u64 = 5_000;
+const LOCK_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LockName {
@@ -33,7 +35,7 @@ pub struct LockName {
 
 /// A valid time to live of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LockTtl(u64);
+pub struct LockTtl(Duration);
 
 impl LockName {
     pub fn new(collection: CollectionName, key: Bytes) -> Result<LockName, Failure> {
@@ -54,7 +56,12 @@ impl LockName {
     pub fn acquire_request(&self, ttl: LockTtl) -> v1::AcquireLockRequest {
         let collection = Some((&self.collection).into());
         let key = self.key.clone();
-        v1::AcquireLockRequest { collection, key, ttl_ms: ttl.0, ..Default::default() }
+        v1::AcquireLockRequest {
+            collection,
+            key,
+            ttl_ms: milliseconds(ttl.0),
+            ..Default::default()
+        }
     }
 
     pub fn renew_request(&self, fence: Index) -> v1::AcquireLockRequest {
@@ -79,27 +86,29 @@ impl fmt::Display for LockName {
 }
 
 impl LockTtl {
-    pub fn from_ms(ms: u64) -> Result<LockTtl, Failure> {
-        if (LOCK_TTL_MS_MIN..=LOCK_TTL_MS_MAX).contains(&ms) {
-            return Ok(LockTtl(ms));
+    pub fn new(ttl: Duration) -> Result<LockTtl, Failure> {
+        // The cluster knows only whole milliseconds.
+        let ttl = Duration::from_millis(milliseconds(ttl));
+        if (LOCK_TTL_MIN..=LOCK_TTL_MAX).contains(&ttl) {
+            return Ok(LockTtl(ttl));
         }
-        let shortest = ShownDuration(LOCK_TTL_MS_MIN);
-        let longest = ShownDuration(LOCK_TTL_MS_MAX);
+        let shortest = ShownDuration(LOCK_TTL_MIN);
+        let longest = ShownDuration(LOCK_TTL_MAX);
         let message = format!("the ttl of a lock is between {shortest} and {longest}");
         Err(Failure::new(Code::InvalidArgument, message).hint("renew a lock to hold it longer"))
     }
 
-    pub fn ms(self) -> u64 {
+    pub fn get(self) -> Duration {
         self.0
     }
 
     /// How long the holder may rely on a renewal.
-    pub fn held_ms(self) -> u64 {
-        self.0 + LOCK_GRACE_MS
+    pub fn held_for(self) -> Duration {
+        self.0 + LOCK_GRACE
     }
 
     /// How long after a renewal the cluster refuses to give the lock to another client.
-    pub fn reserved_ms(self) -> u64 {
-        self.held_ms() + CLOCK_SKEW_MS_MAX
+    pub fn reserved_for(self) -> Duration {
+        self.held_for() + Duration::from_millis(CLOCK_SKEW_MS_MAX)
     }
 }

@@ -1,8 +1,11 @@
 //! Times, durations and sizes as people read them. Commands accept the times and durations that are shown.
 
 use std::fmt;
+use std::time::Duration;
 
 use time::OffsetDateTime;
+
+use crate::parse::milliseconds;
 
 /// The last instant with a four-digit year, ms since 1970.
 const LATEST_UNIX_MS: u64 = 253_402_300_799_999;
@@ -49,11 +52,11 @@ impl fmt::Display for ShownSize {
 
 /// A duration in ms, shown as `7d` or `1h30m`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ShownDuration(pub u64);
+pub struct ShownDuration(pub Duration);
 
 impl fmt::Display for ShownDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut rest = self.0;
+        let mut rest = milliseconds(self.0);
         if rest == 0 {
             return f.write_str("0s");
         }
@@ -90,7 +93,7 @@ mod tests {
             (604_800_000, "7d"),
             (93_784_005, "1d2h3m4s5ms"),
         ] {
-            assert_eq!(ShownDuration(ms).to_string(), shown);
+            assert_eq!(ShownDuration(Duration::from_millis(ms)).to_string(), shown);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -321,8 +322,10 @@ impl Done {
         document["collections"] = documents(&entries);
 
         let has_changed = changed > 0 || !entries.is_empty();
-        let undo = has_changed
-            .then(|| UndoCommand::revert(context, cluster, &scope, index).within(lasts_ms));
+        let undo = has_changed.then(|| {
+            UndoCommand::revert(context, cluster, &scope, index)
+                .within(Duration::from_millis(lasts_ms))
+        });
         undo::report(context, extended(&response, document), &lines.join("\n"), undo)
     }
 }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
-use ratoon_api::limits::LOAD_IDLE_MS_MAX;
+use ratoon_api::limits::LOAD_IDLE_MAX;
 use ratoon_api::types::{Code, CollectionName, Failure};
 use ratoon_api::v1;
 use ratoon_client::Client;
@@ -243,13 +243,19 @@ fn way_back(
     let scope = (&arguments.target.collection).into();
     let kept_ms = arguments.kept_ms(settings);
     if let Some(index) = counts.index {
-        return Some(UndoCommand::revert(context, cluster, &scope, index).within(kept_ms));
+        return Some(
+            UndoCommand::revert(context, cluster, &scope, index)
+                .within(Duration::from_millis(kept_ms)),
+        );
     }
 
     // What the first batch has replaced began to age when the import began.
     let lasts_ms = kept_ms.saturating_sub(taken.as_secs() / 60 * 60_000);
     let keys = if prefix.is_empty() { Keys::All } else { Keys::Prefix(prefix) };
-    Some(UndoCommand::restore(context, cluster, &scope, counts.index_before, keys).within(lasts_ms))
+    Some(
+        UndoCommand::restore(context, cluster, &scope, counts.index_before, keys)
+            .within(Duration::from_millis(lasts_ms)),
+    )
 }
 
 async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
@@ -260,8 +266,7 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
     }
     if let Some(timeout) = context.global.timeout {
         // A load survives an outage of this length.
-        options.idle_timeout =
-            timeout.clamp(options.idle_timeout, Duration::from_millis(LOAD_IDLE_MS_MAX));
+        options.idle_timeout = timeout.clamp(options.idle_timeout, LOAD_IDLE_MAX);
     }
 
     let (input, _downloads) = open(context, arguments, prefix.clone()).await?;

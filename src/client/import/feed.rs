@@ -1,6 +1,7 @@
 //! Collects the records of a source into runs, on the thread of that source.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use ratoon_api::files::{Chunk, ChunkRef, ChunkSink, Upload};
@@ -216,7 +217,7 @@ impl ChunkSink for Discard {
         Box::pin(async { Ok(()) })
     }
 
-    fn now_ms(&self) -> u64 {
-        0
+    fn elapsed(&self) -> Duration {
+        Duration::ZERO
     }
 }

@@ -3,12 +3,14 @@
 //! Every node can issue certificates without a leader, because it can decrypt the authority's key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use ratoon_jobs::host::Host;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Command, Digest, Failure, Issued, Keyring, RegisteredClient, Request, SessionSequence, Validity,
+    Command, Digest, Failure, Issued, Keyring, RegisteredClient, Request, SessionSequence,
+    UnixTime, Validity,
 };
 use ratoon_replica::shutting_down;
 
@@ -27,19 +29,19 @@ impl<T: Clone> CertificateCache<T> {
     pub fn current(
         &self,
         host: &Arc<dyn Host>,
-        issue: impl FnOnce(&Keyring, u64) -> Result<T, Failure>,
+        issue: impl FnOnce(&Keyring, UnixTime) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut cached = self.0.lock();
         let register = host.register();
-        let now_unix_ms = issuing_unix_ms(host);
+        let now = issuing_time(host);
         if let Some((issued, certificate)) = &*cached
-            && issued.validity(&register.keyring, now_unix_ms) == Validity::Valid
+            && issued.validity(&register.keyring, now) == Validity::Valid
         {
             return Ok(certificate.clone());
         }
         let keyring = issuing_keyring(host)?;
-        let certificate = issue(&keyring, now_unix_ms)?;
-        *cached = Some((Issued::new(&keyring, now_unix_ms), certificate.clone()));
+        let certificate = issue(&keyring, now)?;
+        *cached = Some((Issued::new(&keyring, now), certificate.clone()));
         Ok(certificate)
     }
 }
@@ -56,8 +58,8 @@ pub fn issuing_keyring(host: &Arc<dyn Host>) -> Result<Arc<Keyring>, Failure> {
 
 /// The wall-clock time of this machine or of the cluster, whichever is later. A clock that is
 /// behind would issue certificates that have already expired.
-pub fn issuing_unix_ms(host: &Arc<dyn Host>) -> u64 {
-    host.local_time().unix_ms.max(host.now().unix_ms)
+pub fn issuing_time(host: &Arc<dyn Host>) -> UnixTime {
+    host.local_time().unix.max(host.now().unix)
 }
 
 /// Replaces the certificate authority. `rotate` builds the next keyring from the current one. Its
@@ -67,12 +69,12 @@ pub async fn rotate_authority(
     host: &Arc<dyn Host>,
     client: &RegisteredClient,
     session: Option<SessionSequence>,
-    grace_ms: u64,
-    rotate: impl FnOnce(&Keyring, u64) -> Result<Keyring, Failure>,
+    grace: Duration,
+    rotate: impl FnOnce(&Keyring, UnixTime) -> Result<Keyring, Failure>,
 ) -> Result<v1::RotateAuthorityResponse, Failure> {
     host.catch_up().await?;
-    let grace_ends_unix_ms = if grace_ms == 0 { 0 } else { host.now().after(grace_ms).unix_ms };
-    let next = rotate(&*issuing_keyring(host)?, grace_ends_unix_ms)?;
+    let grace_ends_at = if grace.is_zero() { UnixTime::ZERO } else { host.now().after(grace).unix };
+    let next = rotate(&*issuing_keyring(host)?, grace_ends_at)?;
     let ca_fingerprint = Digest::of(&next.ca_certificate).to_string();
     let command = Command::rotate_authority(next);
     let request = Request { session, client: Some(client.principal()), command };

@@ -3,6 +3,7 @@
 //! client yet.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_jobs::host::Host;
 use ratoon_model::types::{
@@ -12,7 +13,7 @@ use ratoon_replica::not_ready;
 
 use super::within;
 
-const DENIAL_DELAY_MS_MAX: u64 = 2_000;
+const DENIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// What a certificate says about the client that has its private key.
 #[derive(Clone, Copy)]
@@ -61,7 +62,7 @@ pub async fn authenticate_bearer(
         return Ok(client);
     }
     host.generation().ok_or_else(not_ready)?;
-    within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await.unwrap_or_else(|| {
+    within(host, DENIAL_DELAY_MAX, host.catch_up()).await.unwrap_or_else(|| {
         let message = "this node cannot verify the access token without a leader";
         Err(Failure::new(Code::Unavailable, message))
     })?;
@@ -76,7 +77,7 @@ pub async fn confirm_denial(
 ) -> Result<(), Failure> {
     host.generation().ok_or_else(not_ready)?;
     // Without a leader, the state of this node decides.
-    let _caught_up = within(host, DENIAL_DELAY_MS_MAX, host.catch_up()).await;
+    let _caught_up = within(host, DENIAL_DELAY_MAX, host.catch_up()).await;
     host.register().confirm_denial(client, host.now())
 }
 

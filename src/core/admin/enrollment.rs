@@ -1,12 +1,14 @@
 //! Join tokens, and the enrollment of new nodes. Any node with a state can do both.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_jobs::host::Host;
 use ratoon_model::proto::internal::v1::{RedeemToken, RedeemTokenResponse};
 use ratoon_model::types::{
     Addresses, Code, Command, Consistency, Digest, Failure, FeatureLevels, JoinKeys, Keyring,
     MembershipChange, Node, NodeId, Principal, RegisteredClient, Request, SessionSequence,
+    UnixTime,
 };
 use ratoon_raft::{ClientRequest, Route};
 use ratoon_replica::{StateView, refuse_loopback};
@@ -18,14 +20,14 @@ use super::upgrade::ask_release;
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
 /// the token uses it immediately.
-const READMISSION_MS: u64 = 60_000;
+const READMISSION_TTL: Duration = Duration::from_mins(1);
 /// A node counts as lost after this many failed calls.
 const PROBES: usize = 2;
-const PROBE_PAUSE_MS: u64 = 1_000;
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct NewToken {
     pub secret_hash: [u8; 32],
-    pub ttl_ms: u64,
+    pub ttl: Duration,
     /// The node stays a learner.
     pub learner: bool,
     /// The only host that the node may advertise; empty if it may advertise any host.
@@ -35,7 +37,7 @@ pub struct NewToken {
 /// What the creator of a join token gets besides its secret.
 pub struct TokenFacts {
     pub ca_fingerprint: [u8; 32],
-    pub expires_unix_ms: u64,
+    pub expires_at: UnixTime,
 }
 
 /// The request of a joining machine.
@@ -82,7 +84,7 @@ pub async fn readmit(
         // It may have joined as a learner, and have been promoted by hand.
         learner = old.learner && !voters.contains(&old.id.0);
     }
-    let token = NewToken { secret_hash, ttl_ms: READMISSION_MS, learner, host: String::new() };
+    let token = NewToken { secret_hash, ttl: READMISSION_TTL, learner, host: String::new() };
     commit_token(host, None, None, token).await
 }
 
@@ -106,7 +108,7 @@ async fn is_running(host: &Arc<dyn Host>, node: NodeId) -> bool {
     for _ in 0..PROBES {
         match ask_release(host, node).await {
             Ok(_) | Err(Failure { code: Code::Overloaded, .. }) => return true,
-            Err(_) => host.sleep(PROBE_PAUSE_MS).await,
+            Err(_) => host.sleep(PROBE_PAUSE).await,
         }
     }
     false
@@ -118,12 +120,12 @@ async fn commit_token(
     session: Option<SessionSequence>,
     token: NewToken,
 ) -> Result<TokenFacts, Failure> {
-    let command = Command::create_token(token.secret_hash, token.ttl_ms, token.learner, token.host);
+    let command = Command::create_token(token.secret_hash, token.ttl, token.learner, token.host);
     // Afterwards this node knows the authority that the token must name.
     host.commit(Request { session, client, command }).await?;
     Ok(TokenFacts {
         ca_fingerprint: Digest::of(&host.register().keyring.ca_certificate).0,
-        expires_unix_ms: host.now().after(token.ttl_ms).unix_ms,
+        expires_at: host.now().after(token.ttl).unix,
     })
 }
 

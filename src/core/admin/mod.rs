@@ -11,10 +11,11 @@ pub mod upgrade;
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{Either, select};
 
-pub use certificates::{CertificateCache, issuing_keyring, issuing_unix_ms, rotate_authority};
+pub use certificates::{CertificateCache, issuing_keyring, issuing_time, rotate_authority};
 pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, register_administrator,
 };
@@ -24,9 +25,13 @@ pub use upgrade::finalize_upgrade;
 
 use ratoon_jobs::host::Host;
 
-/// Runs `work` with a timeout of `ms`. Returns `None`, and drops the work, if it times out.
-pub async fn within<T>(host: &Arc<dyn Host>, ms: u64, work: impl Future<Output = T>) -> Option<T> {
-    match select(pin!(work), host.sleep(ms)).await {
+/// Runs `work`. Returns `None`, and drops the work, if it times out.
+pub async fn within<T>(
+    host: &Arc<dyn Host>,
+    timeout: Duration,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    match select(pin!(work), host.sleep(timeout)).await {
         Either::Left((result, _)) => Some(result),
         Either::Right(_) => None,
     }

@@ -2,6 +2,7 @@
 //! module decides whether its client may make it, and who leads after a shutdown.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_jobs::host::Host;
 use ratoon_model::types::{
@@ -14,7 +15,7 @@ use slog::info;
 use super::within;
 
 /// The longest time that a shutdown waits for the next leader.
-const HANDOVER_MS_MAX: u64 = 2_000;
+const HANDOVER_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the index at which the change was applied. The caller has checked the grants of `client`.
 pub async fn change_membership(
@@ -78,7 +79,7 @@ pub fn successor(node: NodeId, status: &RaftStatus, matched: &[(NodeId, Index)])
 /// Transfers leadership to the `successor` before a shutdown, so that clients see no election
 /// timeout. Returns whether the successor now leads. This node stops in either case.
 pub async fn hand_over(host: &Arc<dyn Host>, to: NodeId) -> bool {
-    let result = within(host, HANDOVER_MS_MAX, transfer_leader(host, to)).await;
+    let result = within(host, HANDOVER_MAX, transfer_leader(host, to)).await;
     let result = result.unwrap_or_else(|| Err(Failure::new(Code::Unavailable, "timed out")));
     if let Err(failure) = &result {
         info!(host.logger(), "leadership was not transferred"; "to" => to.0, "error" => %failure);

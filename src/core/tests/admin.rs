@@ -1,10 +1,12 @@
 //! Tests on a cluster in memory. It has no Raft and no node that lags; the simulation has both.
 
+use std::time::Duration;
+
 use futures::future::pending;
 use ratoon_core::admin::*;
 use ratoon_model::types::{
     Addresses, Code, Command, ConfState, Failure, Grants, Issued, JoinKeys, Keyring,
-    MembershipChange, Name, NodeId, RegisteredClient, Release, Role, Validity,
+    MembershipChange, Name, NodeId, RegisteredClient, Release, Role, UnixTime, Validity,
 };
 use ratoon_raft::RaftStatus;
 use ratoon_store::read;
@@ -30,8 +32,12 @@ fn disable(cluster: &Cluster, name: &Name) {
 
 fn with_token() -> Cluster {
     let cluster = Cluster::of(1);
-    let token =
-        NewToken { secret_hash: SECRET_HASH, ttl_ms: 1_000, learner: false, host: String::new() };
+    let token = NewToken {
+        secret_hash: SECRET_HASH,
+        ttl: Duration::from_secs(1),
+        learner: false,
+        host: String::new(),
+    };
     cluster.machine.run(create_token(&cluster.host(), &administrator(), None, token)).unwrap();
     cluster
 }
@@ -167,22 +173,32 @@ fn the_successor_of_a_leader_is_the_other_voter_with_the_longest_log() {
 fn work_is_given_up_at_its_time_limit() {
     let cluster = Cluster::of(1);
     let host = cluster.host();
-    let began_ms = cluster.host().elapsed_ms();
-    assert_eq!(cluster.machine.run(within(&host, 70, pending::<()>())), None);
-    assert_eq!(host.elapsed_ms() - began_ms, 70);
+    let began = cluster.host().instant();
+    assert_eq!(
+        cluster.machine.run(within(&host, Duration::from_millis(70), pending::<()>())),
+        None
+    );
+    assert_eq!(host.instant() - began, Duration::from_millis(70));
 }
 
 #[test]
 fn a_renewal_is_due_after_30_days_a_rotation_or_a_wrong_clock() {
     use ratoon_model::types::Validity::*;
     let keyring = Keyring::default();
-    let issued = Issued::new(&keyring, 1000 * DAY_MS);
+    let issued = Issued::new(&keyring, UnixTime::from_millis(1000 * DAY_MS));
     for (day, expected) in
         [(1000, Valid), (1029, Valid), (1031, RenewalDue), (1090, Outdated), (600, RenewalDue)]
     {
-        assert_eq!(issued.validity(&keyring, day * DAY_MS), expected, "day {day}");
+        assert_eq!(
+            issued.validity(&keyring, UnixTime::from_millis(day * DAY_MS)),
+            expected,
+            "day {day}"
+        );
     }
-    assert_eq!(issued.validity(&Keyring { rotations: 1, ..keyring }, 1000 * DAY_MS), RenewalDue);
+    assert_eq!(
+        issued.validity(&Keyring { rotations: 1, ..keyring }, UnixTime::from_millis(1000 * DAY_MS)),
+        RenewalDue
+    );
 }
 
 #[test]
@@ -195,7 +211,7 @@ fn a_node_keeps_its_certificate_until_the_renewal_is_due() {
     cluster.machine.pass(31 * DAY_MS);
     assert_eq!([current(3), current(4)], [3, 3]);
     let client = administrator();
-    let rotation = rotate_authority(&host, &client, None, 0, |keyring, _| {
+    let rotation = rotate_authority(&host, &client, None, Duration::ZERO, |keyring, _| {
         Ok(Keyring { rotations: keyring.rotations + 1, ..keyring.clone() })
     });
     cluster.machine.run(rotation).unwrap();

@@ -1,5 +1,6 @@
 //! Slots, feeds and merges: what the simulation of pairs does not check.
 
+use ratoon_api::parse::milliseconds;
 use ratoon_branches::tables::MERGES;
 use ratoon_model::kv::Family;
 use ratoon_model::proto::internal::v1::AdvanceMerge;
@@ -8,7 +9,7 @@ use ratoon_store::change_log::changes_from;
 use ratoon_store::read::ScanBudget;
 use ratoon_store::tables::{RETENTIONS, WATERMARKS};
 use ratoon_testkit::*;
-use ratoon_watches::slots::SLOT_IDLE_MS_MAX;
+use ratoon_watches::slots::SLOT_IDLE_MAX;
 
 fn scope() -> Scope {
     (&collection("c")).into()
@@ -122,7 +123,7 @@ fn a_slot_asks_for_the_content_until_its_reader_reports_an_index_and_again_when_
 
 #[test]
 fn a_slot_that_is_too_large_or_abandoned_is_lost_visibly() {
-    for (bytes_max, idle_ms) in [(20, 60_000), (0, SLOT_IDLE_MS_MAX)] {
+    for (bytes_max, idle_ms) in [(20, 60_000), (0, milliseconds(SLOT_IDLE_MAX))] {
         let mut replica = Replica::with_history(0);
         replica.run(set_slot(bytes_max)).unwrap();
         let from = replica.state.applied();

@@ -1,6 +1,7 @@
 //! The rules of every command, in one table.
 
 use std::mem::discriminant;
+use std::time::Duration;
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key};
@@ -68,8 +69,8 @@ fn records_and_collections() -> Vec<Row> {
         (Command::clone_namespace(name("a"), name("b"), Revision::Now), "a=read, b=own, stores, Clones of clients: clone namespace <a to b>"),
         (Command::purge_namespace(name("a")), "a=own, Data of clients: purge namespace <a>"),
         (Command::purge_collection(c()), "a=own, Data of clients: purge collection <a/c>"),
-        (Command::set_ttl("a/c", 60_000), "a=own, Data of clients: configure collection <a/c: ttl 1m>"),
-        (Command::set_ttl("a", 0), "a=own, Data of clients: configure namespace <a: no ttl>"),
+        (Command::set_ttl("a/c", Duration::from_mins(1)), "a=own, Data of clients: configure collection <a/c: ttl 1m>"),
+        (Command::set_ttl("a", Duration::ZERO), "a=own, Data of clients: configure namespace <a: no ttl>"),
         (internal::Expire::default().into(), "admin"),
         (Command::create_collection(c()), "a=own, stores, Data of clients: create collection <a/c>"),
         (Command::configure_collection(c(), history(1)), "a=own, Data of clients: configure collection <a/c>"),
@@ -104,7 +105,7 @@ fn changes_and_replications() -> Vec<Row> {
     let change = |action| Command::change_replication(&scope, action);
     vec![
         (Command::set_slot(slot.clone()), "a=read, metered"),
-        (Command::set_slot(SetSlot { lag_ms_max: 1, ..slot.clone() }), "a=own, metered"),
+        (Command::set_slot(SetSlot { lag_max: Duration::from_millis(1), ..slot.clone() }), "a=own, metered"),
         (Command::set_slot(SetSlot { bytes_max: SLOT_BYTES_DEFAULT + 1, ..slot }), "a=own, metered"),
         (Command::drop_slot(name("a"), name("s")), "a=read, metered, Data of clients: drop watch <a/s>"),
         (v1::BeginLoadRequest { collection: Some((&named("a/c")).into()), idle_ms: 1, ..Default::default() }.into(), "a=write, stores, metered, Data of clients: begin load <a/c>"),
@@ -180,7 +181,7 @@ fn clients_and_cluster() -> Vec<Row> {
         (Command::drop_client(app()), "admin, Access of all: drop client <app>"),
         (internal::CreateAccessToken { client: "web".into(), secret_hash: vec![1; 32].into(), ttl_ms: 1, grants: vec![] }.into(), "admin, Data of clients: create access token <0101010101010101 of web>"),
         (v1::RevokeAccessTokenRequest { client: "web".into(), id: "01".repeat(8), session: None }.into(), "admin, Data of clients: revoke access token <0101010101010101 of web>"),
-        (Command::create_token([1; 32], 1, false, String::new()), "admin, Access of all: create token <0101010101010101>"),
+        (Command::create_token([1; 32], Duration::from_millis(1), false, String::new()), "admin, Access of all: create token <0101010101010101>"),
         (Command::revoke_token(TokenId([1; 8])), "admin, Access of all: revoke token <0101010101010101>"),
         (Command::redeem_token([1; 32], addresses("two"), join_keys()), "admin"),
         // The fingerprint of an empty certificate.

@@ -1,11 +1,13 @@
 //! Requests, entries and replies: round trips and golden bytes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_core::FEATURES;
 use ratoon_model::codec::*;
 use ratoon_model::types::{
-    Action, Addresses, CollectionName, Command, Condition, Grants, Name, NodeId, Request,
-    SessionSequence, SnapshotId, TokenId, Write, WriteBatch,
+    Action, Addresses, ClusterTime, CollectionName, Command, Condition, Grants, Name, NodeId,
+    Request, SessionSequence, SnapshotId, TokenId, Write, WriteBatch,
 };
 
 fn collection() -> CollectionName {
@@ -45,7 +47,7 @@ fn commands() -> Vec<Command> {
             ],
         }),
         Command::OPEN_SESSION,
-        Command::create_token([3; 32], 9, true, String::new()),
+        Command::create_token([3; 32], Duration::from_millis(9), true, String::new()),
         Command::revoke_token(TokenId([4; 8])),
         Command::redeem_token([3; 32], addresses(), Default::default()),
         Command::rotate_authority(ratoon_model::types::Keyring::of_node((NodeId(1), [2; 32]))),
@@ -74,8 +76,11 @@ fn commands_and_replies_round_trip() {
             assert_eq!(decode_request(encode_request(&request)), Ok(request));
         }
     }
-    let entry = encode_entry(77, b"request");
-    assert_eq!(decode_entry(entry), Ok((77, Bytes::from_static(b"request"))));
+    let entry = encode_entry(ClusterTime::from_millis(77), b"request");
+    assert_eq!(
+        decode_entry(entry),
+        Ok((ClusterTime::from_millis(77), Bytes::from_static(b"request")))
+    );
 }
 
 #[test]
@@ -96,7 +101,7 @@ fn the_encoding_of_an_entry_is_stable() {
             writes: vec![write("k", Condition::Always, put("v"))],
         }),
     });
-    let hex = data_encoding::HEXLOWER.encode(&encode_entry(1, &request));
+    let hex = data_encoding::HEXLOWER.encode(&encode_entry(ClusterTime::from_millis(1), &request));
     assert_eq!(
         hex,
         "0801123c\

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
 use ratoon_core::FEATURES;
-use ratoon_model::types::{CollectionName, Name, NodeId, Scope};
+use ratoon_model::types::{ClusterTime, CollectionName, Name, NodeId, Scope};
 use ratoon_store::key::{
     Expiring, Key, RetainedBy, UserKey, after_prefix, change_row, keys_with_prefix, record_row,
     version_row, versions_of,
@@ -179,7 +179,7 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             "a20000000000000006000000000000000100000000000000020000000000000007610062",
         ),
         ("change", change_row(layer, index, &key), "00000000000000060000000000000007610062"),
-        ("time", TIMES.encode_key(&8), "0000000000000008"),
+        ("time", TIMES.encode_key(&ClusterTime::from_millis(8)), "0000000000000008"),
     ]
 }
 

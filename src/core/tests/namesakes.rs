@@ -6,6 +6,7 @@ use ratoon_model::pack::Pack;
 use ratoon_model::proto::internal::v1::{AddChunks, FeedCursor, NewPack};
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::read::{self, ScanBudget, log};
 use ratoon_testkit::*;
 use ratoon_usage::{UsageOptions, usage};
@@ -36,7 +37,7 @@ impl Past {
         replica.run(Command::create_namespace(name("pr"))).unwrap();
         let cursor =
             ratoon_watches::start_watch(&replica.view(), &pr(), &Revision::Now, false).unwrap();
-        let index = Pack::new(u64::MAX, vec![chunk()]).pieces.remove(0);
+        let index = Pack::new(ClusterTime::MAX, vec![chunk()]).pieces.remove(0);
         let pack =
             Some(NewPack { deadline_ms: u64::MAX, index, holders: vec![1], store: String::new() });
         for command in [

@@ -10,6 +10,7 @@ use ratoon_mirrors::messages::{PageRequest, WantedRange};
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::error::RequestError;
 use ratoon_store::read::page_cursor::PageCursor;
 use ratoon_store::read::{self, ScanBudget, describe, log};
@@ -36,7 +37,7 @@ fn no_cursor_and_no_number_of_a_read_makes_the_state_look_corrupt() {
     let mut faults = BTreeMap::new();
     for _with_and_without_history in 0..2 {
         let view = replica.view();
-        let now_ms = read::time(&view).unwrap().monotonic_ms;
+        let now_ms = read::time(&view).unwrap().monotonic.as_millis();
         let edges = [now_ms - 1, now_ms, now_ms + 1, 1 << 63, u64::MAX - 1, u64::MAX];
         for scope in SCOPES {
             let numbers = (0..replica.state.applied() + 3).chain(edges).collect();
@@ -258,9 +259,11 @@ impl Walk<'_> {
 
     fn pages(&mut self, request: PageRequest) {
         let view = self.view;
-        self.check("slot of a mirror", &request, || ratoon_mirrors::prepare(view, &request, 0));
+        self.check("slot of a mirror", &request, || {
+            ratoon_mirrors::prepare(view, &request, ClusterTime::ZERO)
+        });
         self.check("pages of a mirror", &request, || {
-            ratoon_mirrors::state::read_pages(view, FEATURES, &request, 0)
+            ratoon_mirrors::state::read_pages(view, FEATURES, &request, ClusterTime::ZERO)
         });
     }
 }

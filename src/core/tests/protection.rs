@@ -1,5 +1,7 @@
 //! Every command against protected namespaces.
 
+use std::time::Duration;
+
 use ratoon_model::proto::v1;
 use ratoon_store::read;
 use ratoon_testkit::*;
@@ -20,7 +22,7 @@ fn prepared() -> Replica {
     replica.run(clone_now("free/c", "a/c")).unwrap();
     replica.run(create_tag("a/c", "t", Revision::Now)).unwrap();
     replica.edit("a/c", "k=2");
-    replica.run(Command::set_ttl("a/c", 1_000)).unwrap();
+    replica.run(Command::set_ttl("a/c", Duration::from_secs(1))).unwrap();
     replica.run(create_with_history("b/dropped", 60_000)).unwrap();
     replica.run(Command::drop_collection(collection("b/dropped"))).unwrap();
     replica

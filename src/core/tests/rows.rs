@@ -8,7 +8,7 @@ use ratoon_access::tables::Invitation;
 use ratoon_branches::tables::MergeBase;
 use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
-use ratoon_model::types::{Code, EncodedResponse, Failure};
+use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, UnixTime};
 use ratoon_quotas::tables::{Account, PrefixLengths};
 use ratoon_store::stored::*;
 use ratoon_watches::tables::{MirrorReport, Slot};
@@ -26,7 +26,12 @@ where
 fn the_encoding_of_the_identity_of_a_cluster_is_stable() {
     let gaps = vec![Gap { committed: 6, applied: 7, epoch: 9 }];
     golden(
-        &Cluster { id: [0xab; 16], created_unix_ms: 5, keyring: vec![1, 2], gaps },
+        &Cluster {
+            id: [0xab; 16],
+            created_at: UnixTime::from_millis(5),
+            keyring: vec![1, 2],
+            gaps,
+        },
         "03abababababababababababababababab0502010201060709",
         &mut Vec::new(),
     );
@@ -38,12 +43,16 @@ fn the_encoding_of_cluster_rows_is_stable() {
         &Applied {
             index: 300,
             term: 2,
-            time: CommitTime { monotonic_ms: 3, assumed_ms: 4, unix_ms: 5 },
+            time: CommitTime {
+                monotonic: ClusterTime::from_millis(3),
+                assumed: ClusterTime::from_millis(4),
+                unix: UnixTime::from_millis(5),
+            },
             clock: ClockSteps {
-                era_began_ms: 6,
+                era_began: ClusterTime::from_millis(6),
                 behind_ms: 7,
                 unconfirmed: [
-                    UnconfirmedStep { by_ms: 8, since_ms: 9 },
+                    UnconfirmedStep { by_ms: 8, since: ClusterTime::from_millis(9) },
                     UnconfirmedStep::default(),
                 ],
             },
@@ -72,12 +81,15 @@ fn the_encoding_of_cluster_rows_is_stable() {
             next_layer: 5,
             last_fence: 6,
             audited: [7, 8, 9],
-            busy_until_ms: vec![("a".into(), 9)],
+            busy_until: vec![("a".into(), ClusterTime::from_millis(9))],
             events: 1,
             events_trimmed_to: 2,
             lag_guards: Vec::new(),
             quotas: 3,
-            horizons: Horizons { floor_ms: 4, pass: Some((5, 6)) },
+            horizons: Horizons {
+                floor: ClusterTime::from_millis(4),
+                pass: Some((5, ClusterTime::from_millis(6))),
+            },
         },
         "13040102050607080901016109010200030401050600",
         &mut Vec::new(),
@@ -92,7 +104,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
     golden(&Account { bytes_max: 1, charge }, "01010406080a0c", &mut Vec::new());
     golden(&PrefixLengths(vec![0, 4]), "01020004", &mut Vec::new());
     golden(&Incoming { namespace: "a".into(), name: "b".into() }, "0101610162", &mut Vec::new());
-    golden(&Upload { bytes: 1, since_ms: 2 }, "010102", &mut Vec::new());
+    golden(&Upload { bytes: 1, since: ClusterTime::from_millis(2) }, "010102", &mut Vec::new());
     golden(
         &Node {
             raft: "a:1".into(),
@@ -108,7 +120,12 @@ fn the_encoding_of_cluster_rows_is_stable() {
     );
     golden(&AtIndex { index: 251 }, "01fbfb00", &mut Vec::new());
     golden(
-        &TimeRow { index: 2, ahead_ms: -3, assumed_ahead_ms: 4, era_began_ms: 5 },
+        &TimeRow {
+            index: 2,
+            ahead_ms: -3,
+            assumed_ahead_ms: 4,
+            era_began: ClusterTime::from_millis(5),
+        },
         "0102050805",
         &mut Vec::new(),
     );
@@ -117,14 +134,14 @@ fn the_encoding_of_cluster_rows_is_stable() {
 #[test]
 fn the_encoding_of_pins_tokens_and_clients_is_stable() {
     golden(
-        &Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 },
+        &Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_at: ClusterTime::from_millis(7) },
         &format!("010901{}0207", "11".repeat(32)),
         &mut Vec::new(),
     );
     golden(
         &Token {
-            expires_ms: 7,
-            expires_unix_ms: 8,
+            expires: ClusterTime::from_millis(7),
+            expires_at: UnixTime::from_millis(8),
             learner: false,
             used_by: Some(3),
             host: "h".into(),
@@ -134,7 +151,12 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
         &mut Vec::new(),
     );
     golden(
-        &AuditEntry { unix_ms: 5, client: "a".into(), action: "b".into(), object: "c".into() },
+        &AuditEntry {
+            unix_time: UnixTime::from_millis(5),
+            client: "a".into(),
+            action: "b".into(),
+            object: "c".into(),
+        },
         "0105016101620163",
         &mut Vec::new(),
     );
@@ -156,7 +178,7 @@ fn the_encoding_of_collection_rows_is_stable() {
     let source = Some(SourceNamespace { name: "n".into(), created_index: 3 });
     let namespace = Namespace {
         created_index: 1,
-        created_unix_ms: 2,
+        created_at: UnixTime::from_millis(2),
         source,
         guests: vec!["a".into()],
         rearranged_index: 5,
@@ -187,11 +209,11 @@ fn the_encoding_of_collection_rows_is_stable() {
             namespace: "n".into(),
             name: "c".into(),
             layer: 12,
-            created: Commit { index: 10, time: CommitTime::new(3) },
+            created: Commit { index: 10, time: CommitTime::new(UnixTime::from_millis(3)) },
             dropped: false,
             origin: Some(Origin {
                 collection_id: 4,
-                at: Commit { index: 11, time: CommitTime::new(2) },
+                at: Commit { index: 11, time: CommitTime::new(UnixTime::from_millis(2)) },
             }),
         },
         "03016e01630c0a0303030001040b020202",
@@ -231,8 +253,8 @@ fn the_encoding_of_layer_rows_is_stable() {
                 has_expiry: true,
                 next_expiry: Some(RunningTime { ms: 99, assumed_ahead_ms: 0 }),
             },
-            gc_horizon: Commit { index: 12, time: CommitTime::new(3) },
-            passed_ms: 42,
+            gc_horizon: Commit { index: 12, time: CommitTime::new(UnixTime::from_millis(3)) },
+            passed_at: ClusterTime::from_millis(42),
             pass: Some(Pass {
                 lowest_retained: 11,
                 next_key: b"k".to_vec(),
@@ -273,17 +295,26 @@ fn the_encoding_of_stamps_and_publications_is_stable() {
         (Visible::With(5), "0301050700"),
         (Visible::From(6), "0302060700"),
     ] {
-        let stamp = Stamp { visible, unix_ms: 7 };
+        let stamp = Stamp { visible, unix_time: UnixTime::from_millis(7) };
         golden(&StampedRecord { stamp, record: Record::Tombstone }, hex, &mut Vec::new());
     }
-    let publication = Publication { first_version: 2, rows: 3, index: Some(4), unix_ms: 5 };
+    let publication = Publication {
+        first_version: 2,
+        rows: 3,
+        index: Some(4),
+        unix_time: UnixTime::from_millis(5),
+    };
     golden(&publication, "010203010405", &mut Vec::new());
-    golden(&Arrival { index: 2, unix_ms: 3 }, "010203", &mut Vec::new());
+    golden(&Arrival { index: 2, unix_time: UnixTime::from_millis(3) }, "010203", &mut Vec::new());
 }
 
 #[test]
 fn the_encoding_of_rows_for_feeds_is_stable() {
-    golden(&Watermark { time: Some(CommitTime::new(7)) }, "0101070707", &mut Vec::new());
+    golden(
+        &Watermark { time: Some(CommitTime::new(UnixTime::from_millis(7))) },
+        "0101070707",
+        &mut Vec::new(),
+    );
     golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());
     let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: 3 });
     golden(
@@ -298,9 +329,12 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         bytes_max: 3,
         lost_to: 4,
         client: "c".into(),
-        set_at: CommitTime::new(5),
+        set_at: CommitTime::new(UnixTime::from_millis(5)),
         lag_ms_max: 6,
-        mirror: Some(MirrorReport { published_ms: 7, progressed_ms: 8 }),
+        mirror: Some(MirrorReport {
+            published_at: ClusterTime::from_millis(7),
+            progressed_at: ClusterTime::from_millis(8),
+        }),
         needs_content: true,
     };
     golden(&slot, "03016e0102030401630505050601070801", &mut Vec::new());
@@ -312,16 +346,20 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         &MergeBase {
             source_id: 1,
             layer: 2,
-            at: Commit { index: 3, time: CommitTime::new(4) },
+            at: Commit { index: 3, time: CommitTime::new(UnixTime::from_millis(4)) },
             since: 5,
         },
         "0101020304040405",
         &mut Vec::new(),
     );
-    golden(&Retention { time: CommitTime::new(7) }, "02070707", &mut Vec::new());
+    golden(
+        &Retention { time: CommitTime::new(UnixTime::from_millis(7)) },
+        "02070707",
+        &mut Vec::new(),
+    );
     golden(
         &Tag {
-            at: Commit { index: 1, time: CommitTime::new(2) },
+            at: Commit { index: 1, time: CommitTime::new(UnixTime::from_millis(2)) },
             layer: 3,
             namespace_index: Some(4),
             client: "a".into(),
@@ -336,13 +374,13 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
         reserved_ms: 2,
         client: "a".into(),
         holder: String::new(),
-        acquired_unix_ms: 3,
+        acquired_at: UnixTime::from_millis(3),
     };
     golden(&lock, "02010201610003", &mut Vec::new());
     golden(&LockCount(2), "0102", &mut Vec::new());
     golden(&RangeEnd { key: Some(b"e".to_vec()) }, "01010165", &mut Vec::new());
     golden(&RangeEnd { key: None }, "0100", &mut Vec::new());
-    let stamp = Stamp { visible: Visible::AtOnce, unix_ms: 7 };
+    let stamp = Stamp { visible: Visible::AtOnce, unix_time: UnixTime::from_millis(7) };
     let record = Record::Value { expires: None, content_type: "t", value: b"v1" };
     golden(&StampedRecord { stamp, record }, "03000701000174027631", &mut Vec::new());
     let expires = Some(RunningTime { ms: 6, assumed_ahead_ms: -7 });
@@ -395,7 +433,7 @@ fn outcomes_round_trip() {
 
 #[test]
 fn the_encoding_of_upstreams_and_deleted_chunks_is_stable() {
-    let content = Some(Freshness { source_index: 2, at_ms: 3, age_ms: 4 });
+    let content = Some(Freshness { source_index: 2, at: ClusterTime::from_millis(3), age_ms: 4 });
     let upstream =
         Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
     golden(&upstream, "0101000101020304", &mut Vec::new());

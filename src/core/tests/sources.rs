@@ -8,6 +8,7 @@ use ratoon_core::FEATURES;
 use ratoon_mirrors::messages::{PageRequest, WantedRange};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::read::page_cursor::PageCursor;
 use ratoon_store::read::{self, ScanBudget};
 use ratoon_testkit::*;
@@ -131,7 +132,12 @@ impl Clones {
         };
         format!(
             "{:?}",
-            ratoon_mirrors::state::read_pages(view, FEATURES, &request, self.replica.clock_ms)
+            ratoon_mirrors::state::read_pages(
+                view,
+                FEATURES,
+                &request,
+                ClusterTime::from_millis(self.replica.clock_ms)
+            )
         )
     }
 }

@@ -1,9 +1,10 @@
 //! Commands with invalid fields have no plan.
 
+use ratoon_api::parse::milliseconds;
 use ratoon_core::FEATURES;
 use ratoon_model::proto::{DecodeError, v1};
 use ratoon_model::types::{Code, Failure};
-use ratoon_store::commands::retention::TEMPORARY_TAG_TTL_MS_MAX;
+use ratoon_store::commands::retention::TEMPORARY_TAG_TTL_MAX;
 use ratoon_store::transaction::plan::Planned;
 
 fn users() -> Option<v1::CollectionName> {
@@ -33,14 +34,16 @@ fn the_ttl_of_a_tag_is_checked() {
         let tag = tag.to_owned();
         v1::CreateTagRequest { collection: users(), tag, ttl_ms, ..Default::default() }
     };
-    let day_ms = TEMPORARY_TAG_TTL_MS_MAX;
-    for valid in [tag("v1", 0), tag("v1", day_ms + 1), tag("tmp-a", day_ms)] {
+    let day = TEMPORARY_TAG_TTL_MAX;
+    for valid in [tag("v1", 0), tag("v1", milliseconds(day) + 1), tag("tmp-a", milliseconds(day))] {
         assert!((FEATURES.plan)(valid.into()).is_ok());
     }
 
     let of_namespace =
         v1::CreateTagRequest { collection: None, namespace: "a".into(), ..tag("v1", 1) };
-    for invalid in [tag("v1", u64::MAX), tag("tmp-a", 0), tag("tmp-a", day_ms + 1), of_namespace] {
+    for invalid in
+        [tag("v1", u64::MAX), tag("tmp-a", 0), tag("tmp-a", milliseconds(day) + 1), of_namespace]
+    {
         assert_eq!(code((FEATURES.plan)(invalid.into())), Code::InvalidArgument);
     }
 }

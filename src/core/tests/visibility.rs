@@ -6,6 +6,7 @@ use ratoon_branches::tables::MERGES;
 use ratoon_core::FEATURES;
 use ratoon_mirrors::messages::PageRequest;
 use ratoon_model::proto::{loaded_to, v1};
+use ratoon_model::types::{ClusterTime, UnixTime};
 use ratoon_store::Planner;
 use ratoon_store::read::{self, ScanBudget};
 use ratoon_store::tables::PUBLICATIONS;
@@ -128,13 +129,22 @@ fn replication(replica: &mut Replica, start: Command) -> &'static str {
 fn receive_one_row(replica: &mut Replica) {
     replica.clock_ms += 1_000;
     let request = PageRequest { page_bytes: 1, ..replica.replication("m").1.unwrap() };
-    for preparation in ratoon_mirrors::prepare(&replica.view(), &request, replica.clock_ms).unwrap()
+    for preparation in ratoon_mirrors::prepare(
+        &replica.view(),
+        &request,
+        ClusterTime::from_millis(replica.clock_ms),
+    )
+    .unwrap()
     {
         replica.run(preparation.command).unwrap();
     }
-    let pages =
-        ratoon_mirrors::state::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms)
-            .unwrap();
+    let pages = ratoon_mirrors::state::read_pages(
+        &replica.view(),
+        FEATURES,
+        &request,
+        ClusterTime::from_millis(replica.clock_ms),
+    )
+    .unwrap();
     replica.receive("m", &pages[0].encode_to_vec()).unwrap();
 }
 
@@ -163,7 +173,9 @@ fn current(replica: &Replica, name: &str) -> Record {
 
 fn modified_ms(replica: &Replica, name: &str) -> u64 {
     let record = current(replica, name);
-    read::modified_unix_ms(&replica.view(), &collection(name), &Revision::Now, &record).unwrap()
+    read::modified_at(&replica.view(), &collection(name), &Revision::Now, &record)
+        .unwrap()
+        .as_millis()
 }
 
 #[test]
@@ -205,7 +217,7 @@ fn a_key_is_as_new_as_the_entry_that_made_its_record_visible() {
     for (way, bring) in WAYS {
         let mut replica = prepared();
         let name = bring(&mut replica);
-        assert_eq!(modified_ms(&replica, name), replica.state.time().unix_ms, "{way}");
+        assert_eq!(modified_ms(&replica, name), replica.state.time().unix.as_millis(), "{way}");
     }
 }
 
@@ -236,8 +248,8 @@ fn the_time_of_a_key_advances_after_the_clock_was_set_back() {
             replica.edit(name, "a=1 a=2 a=3");
             assert!(modified_ms(&replica, name) > before_ms, "{way}");
         }
-        let now_ms = replica.state.time().unix_ms;
-        assert_eq!(modified_ms(&replica, name), now_ms, "{way}: the clock has caught up");
+        let now = replica.state.time().unix;
+        assert_eq!(modified_ms(&replica, name), now.as_millis(), "{way}: the clock has caught up");
     }
 }
 
@@ -248,8 +260,8 @@ fn an_earlier_version_keeps_its_time_after_a_truncation_and_a_rename() {
     replica.run(truncate("c")).unwrap();
     replica.run(rename("c", "new")).unwrap();
     let view = replica.view();
-    let published = read::published_unix_ms(&view, &collection("new"), &Revision::Now, &record);
-    assert_eq!(published.unwrap(), FOUNDED_MS);
+    let published = read::published_at(&view, &collection("new"), &Revision::Now, &record);
+    assert_eq!(published.unwrap(), UnixTime::from_millis(FOUNDED_MS));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_model::kv::View;
 use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
@@ -57,7 +58,7 @@ pub fn create_access_token(
     tx: &mut Transaction<'_>,
     client: &Name,
     hash: [u8; 32],
-    ttl_ms: u64,
+    ttl: Duration,
     restriction: Option<Grants>,
 ) -> Result<v1::CreateAccessTokenResponse, RequestError> {
     let register = &tx.state.register;
@@ -67,16 +68,16 @@ pub fn create_access_token(
     }
     // Only the monotonic clock deletes an access token: a wrong time of day may still be
     // corrected.
-    let is_over = |token: &AccessToken| token.expires.monotonic_ms <= now.monotonic_ms;
+    let is_over = |token: &AccessToken| token.expires.monotonic <= now.monotonic;
     let over = register.access_tokens_of(client).filter(|token| is_over(token)).count();
     if register.access_tokens_of(client).count() - over >= ACCESS_TOKENS_OF_CLIENT_MAX {
         let message = format!("a client has at most {ACCESS_TOKENS_OF_CLIENT_MAX} access tokens");
         let hint = "revoke some: `ratoon client token list CLIENT` shows them";
         return Err(Failure::new(Code::LimitReached, message).hint(hint).into());
     }
-    let expires = now.after(ttl_ms);
+    let expires = now.after(ttl);
     if let Some(Credential::Token(parent)) = tx.client.as_ref().map(|it| &it.credential)
-        && expires.monotonic_ms > parent.expires.monotonic_ms
+        && expires.monotonic > parent.expires.monotonic
     {
         let message = "an access token cannot create one that expires later than itself";
         return Err(Failure::new(Code::PermissionDenied, message).hint("shorten the TTL").into());
@@ -94,7 +95,7 @@ pub fn create_access_token(
     access_tokens_mut(tx).insert((client.clone(), id), token);
     Ok(v1::CreateAccessTokenResponse {
         id: id.to_string(),
-        expires_unix_ms: expires.unix_ms,
+        expires_unix_ms: expires.unix.as_millis(),
         token: String::new(),
     })
 }

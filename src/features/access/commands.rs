@@ -1,6 +1,8 @@
 //! Commands on the registered clients.
 
-use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use std::time::Duration;
+
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MAX;
 use ratoon_model::proto::internal::v1::{CreateAccessToken, CreateClient, UpdateClient};
 use ratoon_model::proto::{DecodeError, client_from, v1};
 use ratoon_model::types::{Grants, RegisteredClient, ShownDuration, TokenId};
@@ -52,10 +54,10 @@ pub fn drop_client(request: v1::DropClientRequest) -> Planned<v1::DropClientResp
 
 pub fn create_access_token(message: CreateAccessToken) -> Planned<v1::CreateAccessTokenResponse> {
     let client = client_from(&message.client)?;
-    let ttl_ms = message.ttl_ms;
+    let ttl = Duration::from_millis(message.ttl_ms);
     let hash = hash_from("token's hash", &message.secret_hash)?;
-    if !(1..=ACCESS_TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
-        let longest = ShownDuration(ACCESS_TOKEN_TTL_MS_MAX);
+    if ttl.is_zero() || ttl > ACCESS_TOKEN_TTL_MAX {
+        let longest = ShownDuration(ACCESS_TOKEN_TTL_MAX);
         return Err(DecodeError::refused(format!(
             "an access token expires after 1 ms to {longest}"
         )));
@@ -69,7 +71,7 @@ pub fn create_access_token(message: CreateAccessToken) -> Planned<v1::CreateAcce
     let object = format!("{} of {client}{remark}", TokenId::of(&hash));
     Ok(Rules::self_or_admin(&client)
         .audit(token_audit("create access token", object))
-        .call(move |tx| access_tokens::create_access_token(tx, &client, hash, ttl_ms, restriction)))
+        .call(move |tx| access_tokens::create_access_token(tx, &client, hash, ttl, restriction)))
 }
 
 pub fn revoke_access_token(

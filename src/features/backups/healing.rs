@@ -12,6 +12,7 @@
 //! `restore_points_lost` until the point would have expired.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ratoon_model::limits::MIB;
 use ratoon_model::pack::PackId;
@@ -28,7 +29,7 @@ const READ_SHARE: u64 = 720;
 const READ_BYTES_MIN: u64 = 16 * MIB as u64;
 /// How many times an object that seems lost is read again.
 const CONFIRMATIONS: usize = 3;
-const CONFIRMATION_PAUSE_MS: u64 = 300;
+const CONFIRMATION_PAUSE: Duration = Duration::from_millis(300);
 
 /// Chooses the objects that one inspection reads, starting after the object named `last`. `objects`
 /// must be sorted.
@@ -115,7 +116,7 @@ impl Writer {
             if suspects.is_empty() {
                 break;
             }
-            self.host.sleep(CONFIRMATION_PAUSE_MS).await;
+            self.host.sleep(CONFIRMATION_PAUSE).await;
             self.require_witness().await?;
             for object in std::mem::take(&mut suspects) {
                 if self.uploader.store.is_lost(&object).await? {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ratoon_jobs::conditions::HealthRules;
 use ratoon_jobs::host::{Assignment, Host, JobKind, Priority, Runs, Service};
 use ratoon_model::kv::View;
-use ratoon_model::types::{CommitTime, Failure};
+use ratoon_model::types::{ClusterTime, CommitTime, Failure};
 use ratoon_store::error::StateError;
 use ratoon_store::table::AnyTable;
 use ratoon_store::transaction::Transaction;
@@ -37,13 +37,13 @@ impl Feature for Hooks {
         Ok(())
     }
 
-    fn copied_up_to_ms(&self, view: &dyn View, now: CommitTime) -> Result<u64, StateError> {
-        let current_ms = super::list(view, now)?.into_iter().filter_map(|backup| {
+    fn copied_up_to(&self, view: &dyn View, now: CommitTime) -> Result<ClusterTime, StateError> {
+        let current = super::list(view, now)?.into_iter().filter_map(|backup| {
             let progress = backup.progress.unwrap_or_default();
             let is_running = backup.every_ms > 0 || backup.requested > progress.served;
-            is_running.then_some(progress.current_ms)
+            is_running.then_some(ClusterTime::from_millis(progress.current_ms))
         });
-        Ok(current_ms.fold(now.monotonic_ms, u64::min))
+        Ok(current.fold(now.monotonic, ClusterTime::min))
     }
 }
 

@@ -21,36 +21,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use ratoon_api::backoff::Backoff;
 use ratoon_jobs::host::{Host, Job, JobStep};
 use ratoon_model::codec::{decode_entry, decode_request};
-use ratoon_model::limits::BACKUP_LATE_MS;
+use ratoon_model::limits::BACKUP_LATE;
 use ratoon_model::proto::failure_to_proto;
 use ratoon_model::proto::internal::v1::{BackupReport, LoggedEntry};
 use ratoon_model::proto::v1::{Backup, BackupProgress};
 use ratoon_model::types::{
-    BackupCommand, BackupTraffic, Code, Command, CommitTime, Failure, Index, Retry,
+    BackupCommand, BackupTraffic, ClusterTime, Code, Command, CommitTime, Failure, Index, Retry,
 };
 use ratoon_store::read;
 
 use super::healing::next_to_read;
 use super::messages::{BackupRow, ObjectRef};
 use super::store::data_name;
-use super::timeline::{PERIODS_MS, restore_points};
+use super::timeline::{PERIODS, restore_points};
 use super::writer::{Inspection, Writer, logged_entries};
 use super::{BackupError, ObjectSnapshotStore, state};
 
-const POLL_MS: u64 = 500;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A request fails after this many consecutive failed rounds.
 const FAILURES_MAX: u32 = 3;
 /// This many entries cause a new point, even if they change no data.
 const IDLE_ENTRIES_MAX: u64 = 100;
 /// Interval of inspections. An unreferenced object stays at least this long, for restores that are
 /// running.
-const INSPECTION_MS: u64 = 3_600_000;
+const INSPECTION_INTERVAL: Duration = Duration::from_hours(1);
 /// Healing has failed if more than this many consecutive inspections find new losses.
 const LOSSY_ROUNDS_MAX: u32 = 10;
 const MESSAGE_CHARS_MAX: usize = 1_000;
@@ -81,8 +82,8 @@ struct Session {
     /// The indexes of the restore points in the newest manifest.
     published: BTreeSet<Index>,
     /// When the points were last thinned, and when the store was last inspected.
-    thinned_ms: u64,
-    inspected_ms: u64,
+    thinned_at: ClusterTime,
+    inspected_at: ClusterTime,
     /// Objects that an inspection has chosen for deletion, and that are still in the store.
     undeleted: Vec<String>,
     /// The last request whose preparation, the work before its rounds, is done.
@@ -142,7 +143,7 @@ struct Known {
     has_new_node: bool,
 }
 
-fn due(row: &BackupRow, known: Known, now_ms: u64) -> Due {
+fn due(row: &BackupRow, known: Known, now: ClusterTime) -> Due {
     let backup = row.status.clone().unwrap_or_default();
     let progress = backup.progress.unwrap_or_default();
     let is_unfinished = known.is_storing_snapshot || progress.failure.is_some();
@@ -160,7 +161,7 @@ fn due(row: &BackupRow, known: Known, now_ms: u64) -> Due {
         if is_unfinished { Due::EndSession } else { Due::Nothing }
     } else if is_unfinished || known.is_inspecting {
         Due::Round(Request::None)
-    } else if known.has_new_node || now_ms >= progress.current_ms + backup.every_ms {
+    } else if known.has_new_node || now.as_millis() >= progress.current_ms + backup.every_ms {
         Due::RoundIfChanged
     } else {
         Due::Nothing
@@ -197,7 +198,7 @@ impl Job for BackupJob {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         // Otherwise a former leader would take the next request away from its successor.
         if !self.destination.host.leads() {
-            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+            return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         }
         let row = self.destination.row()?;
         // `follow_rate` never returns. It only runs beside the work.
@@ -216,7 +217,7 @@ impl Job for BackupJob {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(POLL_MS, 10_000)
+        Backoff::new(POLL_INTERVAL, Duration::from_secs(10))
     }
 }
 
@@ -257,8 +258,8 @@ impl BackupJob {
             is_inspecting: self.session.as_ref().is_some_and(|session| session.is_inspecting),
             has_new_node: last_node != self.last_node,
         };
-        let now_ms = destination.host.now().monotonic_ms;
-        let due_by = |row: &BackupRow| due(row, known, now_ms);
+        let now = destination.host.now().monotonic;
+        let due_by = |row: &BackupRow| due(row, known, now);
         let due = due_by(row);
 
         if let Due::Nothing | Due::EndSession = due {
@@ -268,7 +269,7 @@ impl BackupJob {
             if due == Due::EndSession {
                 self.session = None;
             }
-            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+            return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         }
 
         if due == Due::Round(Request::Prune) {
@@ -285,7 +286,7 @@ impl BackupJob {
                 // Only now is the state known to be current. A leader that was still replaying its
                 // log has seen a request, but perhaps not yet its answer.
                 if due_by(&destination.row()?) != due {
-                    return Ok(JobStep::Worked { pause_ms: 0 });
+                    return Ok(JobStep::Worked { pause: Duration::ZERO });
                 }
                 session
             }
@@ -311,7 +312,7 @@ impl Destination {
             if let Ok(BackupRow { status: Some(backup), .. }) = self.row() {
                 self.traffic.rate.store(backup.rate, Ordering::Relaxed);
             }
-            self.host.sleep(POLL_MS).await;
+            self.host.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -341,8 +342,8 @@ impl Session {
             writer: None,
             progress: progress.unwrap_or_default(),
             published: BTreeSet::new(),
-            thinned_ms: 0,
-            inspected_ms: 0,
+            thinned_at: ClusterTime::ZERO,
+            inspected_at: ClusterTime::ZERO,
             undeleted: Vec::new(),
             prepared: 0,
             lossy_rounds: 0,
@@ -438,7 +439,7 @@ impl Session {
     }
 
     fn is_inspection_due(&self, now: CommitTime) -> bool {
-        now.monotonic_ms >= self.inspected_ms + INSPECTION_MS
+        now.monotonic >= self.inspected_at + INSPECTION_INTERVAL
     }
 
     /// Reports that the backup of an idle cluster is up to date, before the status would show it as
@@ -449,17 +450,17 @@ impl Session {
         writer: &Writer,
     ) -> Result<JobStep, BackupError> {
         let now = destination.host.now();
-        if now.monotonic_ms >= self.progress.current_ms + BACKUP_LATE_MS / 2 {
+        if now.monotonic >= ClusterTime::from_millis(self.progress.current_ms) + BACKUP_LATE / 2 {
             writer.require_witness().await?;
             self.note_current(now);
             self.report(destination).await?;
         }
-        Ok(JobStep::Idle { pause_ms: POLL_MS })
+        Ok(JobStep::Idle { pause: POLL_INTERVAL })
     }
 
     fn note_current(&mut self, now: CommitTime) {
-        self.progress.current_ms = now.monotonic_ms;
-        self.progress.current_unix_ms = now.unix_ms;
+        self.progress.current_ms = now.monotonic.as_millis();
+        self.progress.current_unix_ms = now.unix.as_millis();
     }
 
     /// Runs the steps that the module comment lists.
@@ -480,13 +481,14 @@ impl Session {
             self.prepared = backup.requested;
         }
 
-        let snapshot_age_ms_max = match request {
-            Request::Prune => backup.keep_ms,
-            Request::None | Request::Backup | Request::Heal => backup.keep_ms.max(PERIODS_MS[0]),
+        let keep = Duration::from_millis(backup.keep_ms);
+        let snapshot_age_max = match request {
+            Request::Prune => keep,
+            Request::None | Request::Backup | Request::Heal => keep.max(PERIODS[0]),
         };
         // If a new snapshot fails, the log still continues the previous snapshot. So the failure is
         // returned only after the report, unless there is no snapshot to continue.
-        let snapshot_result = writer.advance_snapshot(snapshot_age_ms_max).await;
+        let snapshot_result = writer.advance_snapshot(snapshot_age_max).await;
         if writer.timeline.since_snapshot().is_empty() {
             snapshot_result.clone()?;
         }
@@ -499,16 +501,16 @@ impl Session {
         last.summary.is_manual = serves_request;
         let logged_index = last.summary.index;
 
-        if serves_request || now.monotonic_ms >= self.thinned_ms + PERIODS_MS[0] {
+        if serves_request || now.monotonic >= self.thinned_at + PERIODS[0] {
             // Without a schedule, nothing expires until an operator asks for that.
             let expires = request == Request::Prune || backup.every_ms > 0;
-            let keep_ms = if expires { backup.keep_ms } else { u64::MAX };
-            writer.thin(now.monotonic_ms, keep_ms);
-            if now.monotonic_ms.saturating_sub(self.progress.lost_point_ms) >= keep_ms {
+            let keep = if expires { keep } else { Duration::MAX };
+            writer.thin(now.monotonic, keep);
+            if now.monotonic - ClusterTime::from_millis(self.progress.lost_point_ms) >= keep {
                 self.progress.lost_point_ms = 0;
                 self.progress.lost_point_unix_ms = 0;
             }
-            self.thinned_ms = now.monotonic_ms;
+            self.thinned_at = now.monotonic;
         }
 
         writer.manifest.is_scheduled = backup.every_ms > 0;
@@ -547,7 +549,7 @@ impl Session {
             self.progress.served = backup.requested;
             self.report(destination).await?;
         }
-        Ok(JobStep::Worked { pause_ms: if is_complete { POLL_MS } else { 0 } })
+        Ok(JobStep::Worked { pause: if is_complete { POLL_INTERVAL } else { Duration::ZERO } })
     }
 
     /// Publishes a changed timeline, and counts the restore points that it has kept and deleted.
@@ -617,7 +619,7 @@ impl Session {
             let lost = writer.read_some().await?;
             self.note_losses(destination, lost).await?;
         }
-        writer.thin(destination.host.now().monotonic_ms, backup.keep_ms);
+        writer.thin(destination.host.now().monotonic, Duration::from_millis(backup.keep_ms));
         self.publish(destination, writer).await?;
         writer.publish().await?;
         self.progress.manifest = writer.manifest.number;
@@ -662,10 +664,10 @@ impl Session {
             }
             writer.store_reserve().await?;
             self.choose_reads(writer);
-            self.inspected_ms = now.monotonic_ms;
+            self.inspected_at = now.monotonic;
         }
 
-        self.progress.proved_unix_ms = now.unix_ms;
+        self.progress.proved_unix_ms = now.unix.as_millis();
         self.progress.missing_object.clear();
         self.lossy_rounds = 0;
         writer.has_new_snapshot = false;
@@ -724,7 +726,11 @@ mod tests {
             (row(500, 5, 0), joined, 1_000, Due::RoundIfChanged),
             (row(500, 5, 0), storing, 1_000, Due::Round(Request::None)),
         ] {
-            assert_eq!(due(&row, known, now_ms), expected, "{row:?} at {now_ms}");
+            assert_eq!(
+                due(&row, known, ClusterTime::from_millis(now_ms)),
+                expected,
+                "{row:?} at {now_ms}"
+            );
         }
     }
 

@@ -4,6 +4,7 @@
 //! leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_jobs::host::{Host, Job, JobStep};
@@ -12,7 +13,7 @@ use ratoon_raft::Input;
 
 use super::state;
 
-const CHECK_MS: u64 = 500;
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct LogRetention {
     host: Arc<dyn Host>,
@@ -36,6 +37,6 @@ impl Job for LogRetention {
             self.reported = Some(after);
             host.report(Input::KeepLog { after });
         }
-        Ok(JobStep::Idle { pause_ms: CHECK_MS })
+        Ok(JobStep::Idle { pause: CHECK_INTERVAL })
     }
 }

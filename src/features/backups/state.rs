@@ -1,12 +1,15 @@
 //! The replicated rows of backup destinations, and the commands that change them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_files::tables::FILE_STORAGE;
 use ratoon_model::kv::{Family, View};
-use ratoon_model::limits::{BACKUP_LATE_MS, BULK_RATE_MIN, TTL_MS_MAX};
+use ratoon_model::limits::{BACKUP_LATE, BULK_RATE_MIN, TTL_MS_MAX};
 use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_model::types::{
-    BackupCommand, Code, CommitTime, Failure, Index, ShownTime, validate_store_url,
+    BackupCommand, ClusterTime, Code, CommitTime, Failure, Index, ShownTime, UnixTime,
+    validate_store_url,
 };
 use ratoon_store::error::{RequestError, StateError, limit_reached};
 use ratoon_store::table::AnyTable;
@@ -19,7 +22,7 @@ use crate::tables::BACKUPS;
 const BACKUPS_MAX: usize = 16;
 const BACKUP_EVERY_MS_MIN: u64 = 1_000;
 const BACKUP_KEEP_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
-const BACKUP_PROOF_MS_MAX: u64 = 24 * 3_600_000;
+const BACKUP_PROOF_MAX: Duration = Duration::from_hours(24);
 
 pub fn destination(view: &dyn View, url: &str) -> Result<BackupRow, RequestError> {
     let row = BACKUPS.get(view, &url.to_owned())?;
@@ -39,17 +42,18 @@ pub fn list(view: &dyn View, now: CommitTime) -> Result<Vec<Backup>, StateError>
 
 fn warning(backup: &Backup, now: CommitTime) -> String {
     let progress = backup.progress.clone().unwrap_or_default();
-    let is_older =
-        |age_ms: u64, limit_ms| backup.every_ms > 0 && age_ms > 2 * backup.every_ms + limit_ms;
+    let every = Duration::from_millis(backup.every_ms);
+    let is_older = |age: Duration, limit| !every.is_zero() && age > 2 * every + limit;
     if let Some(failure) = progress.failure {
         format!("the last attempt failed: {}", failure.message)
     } else if !progress.missing_object.is_empty() {
         format!("the store has lost {}, and the backup is being healed", progress.missing_object)
     } else if progress.index == 0 {
         "the first backup is not complete yet".to_owned()
-    } else if is_older(now.monotonic_ms.saturating_sub(progress.current_ms), BACKUP_LATE_MS) {
+    } else if is_older(now.monotonic - ClusterTime::from_millis(progress.current_ms), BACKUP_LATE) {
         format!("it is late: writes since {} are in no backup", ShownTime(progress.current_unix_ms))
-    } else if is_older(now.unix_ms.saturating_sub(progress.proved_unix_ms), BACKUP_PROOF_MS_MAX) {
+    } else if is_older(now.unix - UnixTime::from_millis(progress.proved_unix_ms), BACKUP_PROOF_MAX)
+    {
         format!("it is unproved since {}", ShownTime(progress.proved_unix_ms))
     } else {
         String::new()
@@ -169,7 +173,7 @@ fn set_backup(tx: &mut Transaction<'_>, set: &SetBackupRequest) -> Result<(), Re
             backup.requested = tx.index();
             row.heal_requested = tx.index();
         }
-        BackupAction::NoteVerified => backup.verified_unix_ms = tx.time().unix_ms,
+        BackupAction::NoteVerified => backup.verified_unix_ms = tx.time().unix.as_millis(),
         BackupAction::Forget => {
             BACKUPS.delete(tx, &set.url);
             return Ok(());

@@ -1,5 +1,7 @@
 //! The table of destinations.
 
+use std::time::Duration;
+
 use ratoon_model::types::{Risk, ShownDuration};
 use ratoon_store::table::{AnyTable, Fate, Table};
 
@@ -17,7 +19,11 @@ fn with_schedule(url: String, row: BackupRow) -> Vec<String> {
     let schedule = match backup.every_ms {
         0 if is_requested => "one more point".to_owned(),
         0 => "no schedule".to_owned(),
-        ms => format!("every {}, kept for {}", ShownDuration(ms), ShownDuration(backup.keep_ms)),
+        ms => format!(
+            "every {}, kept for {}",
+            ShownDuration(Duration::from_millis(ms)),
+            ShownDuration(Duration::from_millis(backup.keep_ms))
+        ),
     };
     vec![format!("{url} ({schedule})")]
 }

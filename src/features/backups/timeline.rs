@@ -18,17 +18,19 @@
 //! passes its log and its packs on to its successor.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::pack::PackId;
-use ratoon_model::types::Index;
+use ratoon_model::types::{ClusterTime, Index};
 
 use super::messages::{BackupPoint, ObjectRef, PointContents};
 
-const MINUTE_MS: u64 = 60_000;
 /// Points become sparser with age. Of the points older than 10 minutes, one is kept for every 5
 /// minutes; after 2 hours, one for every hour; after 2 days, one for every day.
-pub(super) const PERIODS_MS: [u64; 3] = [5 * MINUTE_MS, 60 * MINUTE_MS, 24 * 60 * MINUTE_MS];
+pub(super) const PERIODS: [Duration; 3] =
+    [Duration::from_mins(5), Duration::from_hours(1), Duration::from_hours(24)];
 
 #[derive(Clone, Default, Debug)]
 pub struct Point {
@@ -83,14 +85,15 @@ pub fn points_before_losses(points: &[BackupPoint]) -> Vec<usize> {
 }
 
 /// Whether a restore point is kept even though there is a `next` restore point. Points that an
-/// operator has asked for are kept for all of `keep_ms`.
-fn is_wanted(point: &BackupPoint, next: &BackupPoint, now_ms: u64, keep_ms: u64) -> bool {
-    let age_ms = now_ms.saturating_sub(point.monotonic_ms);
-    let is_last_of_period = match PERIODS_MS.iter().rfind(|period_ms| age_ms > 2 * **period_ms) {
-        Some(period_ms) => point.monotonic_ms / period_ms < next.monotonic_ms / period_ms,
-        None => true,
-    };
-    age_ms < keep_ms && (point.is_manual || is_last_of_period)
+/// operator has asked for are kept for all of `keep`.
+fn is_wanted(point: &BackupPoint, next: &BackupPoint, now: ClusterTime, keep: Duration) -> bool {
+    let age = now - ClusterTime::from_millis(point.monotonic_ms);
+    let is_last_of_period =
+        match PERIODS.into_iter().rfind(|period| age > 2 * *period).map(milliseconds) {
+            Some(period_ms) => point.monotonic_ms / period_ms < next.monotonic_ms / period_ms,
+            None => true,
+        };
+    age < keep && (point.is_manual || is_last_of_period)
 }
 
 impl Point {
@@ -248,9 +251,9 @@ impl Timeline {
 
     /// Merges the points that are no longer wanted into their successors. The newest restore point stays
     /// whatever its age, and so do the `unfinished` points, whose snapshot or packs are being stored.
-    pub fn thin(&mut self, now_ms: u64, keep_ms: u64, unfinished: &[Index]) {
+    pub fn thin(&mut self, now: ClusterTime, keep: Duration, unfinished: &[Index]) {
         let summaries = self.summaries();
-        let wanted = wanted_positions(&summaries, now_ms, keep_ms, unfinished);
+        let wanted = wanted_positions(&summaries, now, keep, unfinished);
         let bases = bases(summaries.iter());
         let needed_bases: BTreeSet<_> =
             wanted.iter().filter_map(|position| bases[*position]).collect();
@@ -284,8 +287,8 @@ impl Timeline {
 /// points.
 fn wanted_positions(
     points: &[BackupPoint],
-    now_ms: u64,
-    keep_ms: u64,
+    now: ClusterTime,
+    keep: Duration,
     unfinished: &[Index],
 ) -> BTreeSet<usize> {
     let restorable = restore_points(points);
@@ -295,7 +298,7 @@ fn wanted_positions(
     }
     for (number, (position, point)) in restorable.iter().enumerate() {
         let next = restorable.get(number + 1);
-        if next.is_none_or(|(_, next)| is_wanted(point, next, now_ms, keep_ms)) {
+        if next.is_none_or(|(_, next)| is_wanted(point, next, now, keep)) {
             wanted.insert(*position);
         }
     }
@@ -310,7 +313,8 @@ mod tests {
     use super::*;
     use crate::messages::{StoredPack, StoredPart};
 
-    const FOR_EVER: u64 = u64::MAX;
+    const MINUTE_MS: u64 = 60_000;
+    const FOR_EVER: Duration = Duration::MAX;
 
     fn object(job: u64, serial: u64) -> ObjectRef {
         ObjectRef { job, serial, ..ObjectRef::default() }
@@ -351,9 +355,9 @@ mod tests {
         restore_points(&timeline.summaries()).iter().map(|(_, point)| point.index).collect()
     }
 
-    fn kept(words: &str, now_minute: u64, keep_ms: u64) -> Vec<Index> {
+    fn kept(words: &str, now_minute: u64, keep: Duration) -> Vec<Index> {
         let mut timeline = timeline(words);
-        timeline.thin(now_minute * MINUTE_MS, keep_ms, &[]);
+        timeline.thin(ClusterTime::from_millis(now_minute * MINUTE_MS), keep, &[]);
         restorable(&timeline)
     }
 
@@ -390,14 +394,14 @@ mod tests {
     #[test]
     fn a_requested_point_stays_until_it_expires_and_the_newest_never_does() {
         assert_eq!(kept("1s 2m 3 4", 5_000, FOR_EVER), [2, 4]);
-        assert_eq!(kept("1s 2m 3 4", 5_000, 100 * MINUTE_MS), [4]);
-        assert_eq!(kept("1s 2 3p 4g", 5_000, 0), [2]);
+        assert_eq!(kept("1s 2m 3 4", 5_000, Duration::from_mins(100)), [4]);
+        assert_eq!(kept("1s 2 3p 4g", 5_000, Duration::ZERO), [2]);
     }
 
     #[test]
     fn expired_points_give_up_their_objects_once_a_newer_snapshot_exists() {
         let mut timeline = timeline("1s 2 3s 4");
-        timeline.thin(5 * MINUTE_MS, 0, &[]);
+        timeline.thin(ClusterTime::from_millis(5 * MINUTE_MS), Duration::ZERO, &[]);
         let mut objects: Vec<_> = timeline.objects().iter().map(ObjectRef::id).collect();
         objects.sort_unstable();
         assert_eq!(objects, [(1, 4), (2, 3), (3, 3), (3, 4)]);
@@ -406,7 +410,7 @@ mod tests {
     #[test]
     fn a_point_that_is_still_being_stored_stays() {
         let mut timeline = timeline("1s 2p 3p 4");
-        timeline.thin(5 * MINUTE_MS, 0, &[2]);
+        timeline.thin(ClusterTime::from_millis(5 * MINUTE_MS), Duration::ZERO, &[2]);
         let indexes: Vec<_> = timeline.summaries().iter().map(|point| point.index).collect();
         assert_eq!(indexes, [1, 2, 4]);
     }
@@ -427,7 +431,7 @@ mod tests {
             let before = restores(&timeline);
             for (later, keep_minutes) in rounds {
                 minute += later;
-                timeline.thin(minute * MINUTE_MS, keep_minutes * MINUTE_MS, &[]);
+                timeline.thin(ClusterTime::from_millis(minute * MINUTE_MS), Duration::from_mins(keep_minutes), &[]);
                 let after = restores(&timeline);
                 prop_assert_eq!(after.keys().last(), before.keys().last());
                 for (index, objects) in &after {

@@ -9,6 +9,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -29,13 +30,13 @@ use super::store::{ObjectSnapshotStore, SMALL_REQUESTS, data_name};
 
 /// A round starts no further request after this time, so that the next log entries are backed up
 /// soon.
-const UPLOADS_MS_MAX: u64 = 2_000;
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// The number of concurrent requests.
 const UPLOADS: usize = 3;
 /// While `yields_to_clients` is set, each request is followed by a pause this many times as long as
 /// the request.
-const PAUSE_FACTOR: u64 = 4;
-const PAUSE_MS_MAX: u64 = 500;
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Adjacent segments that are smaller than this are merged.
 const SEGMENT_BYTES_MIN: u64 = MIB as u64;
 
@@ -117,8 +118,8 @@ impl Uploader {
         items: impl IntoIterator<Item = Item>,
         request: impl Fn(Item) -> Request,
     ) -> Vec<Request::Output> {
-        let ends_ms = self.host.elapsed_ms() + UPLOADS_MS_MAX;
-        let is_in_time = || self.host.elapsed_ms() < ends_ms;
+        let deadline = self.host.instant() + UPLOAD_TIME_MAX;
+        let is_in_time = || self.host.instant() < deadline;
         if !self.yields_to_clients {
             let in_time = stream::iter(items).take_while(|_| ready(is_in_time()));
             return in_time.map(request).buffer_unordered(UPLOADS).collect().await;
@@ -128,11 +129,11 @@ impl Uploader {
         while is_in_time()
             && let Some(item) = items.next()
         {
-            let began_ms = self.host.elapsed_ms();
+            let began = self.host.instant();
             results.push(request(item).await);
             // The pause is capped, because waiting for a slow store puts no load on this node.
-            let took_ms = self.host.elapsed_ms() - began_ms;
-            self.host.sleep(PAUSE_MS_MAX.min(PAUSE_FACTOR * took_ms)).await;
+            let took = self.host.instant() - began;
+            self.host.sleep(PAUSE_MAX.min(PAUSE_FACTOR * took)).await;
         }
         results
     }

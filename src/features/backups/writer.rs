@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -34,7 +35,7 @@ use ratoon_model::limits::MIB;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::LoggedEntry;
 use ratoon_model::proto::v1::Backup;
-use ratoon_model::types::{Code, Failure, FeatureLevel, Index};
+use ratoon_model::types::{ClusterTime, Code, Failure, FeatureLevel, Index};
 use ratoon_raft::{Answer, ClientRequest, Route, logged_entry};
 use ratoon_snapshot::manifest::Part;
 use ratoon_snapshot::store::PartReader;
@@ -68,7 +69,7 @@ const RESERVE_BYTES_MAX: usize = 64 * MIB;
 /// A backup with more pages of packs than this is large: 10,000 packs by default.
 const LARGE_PAGES: usize = 20;
 /// The time for which one round continues a listing of the store.
-const LISTING_MS_MAX: u64 = 2_000;
+const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub struct Writer {
     pub host: Arc<dyn Host>,
@@ -425,17 +426,17 @@ impl Writer {
     }
 
     /// Begins a snapshot if one is due, and stores some of it.
-    pub async fn advance_snapshot(&mut self, keep_ms: u64) -> Result<(), Failure> {
+    pub async fn advance_snapshot(&mut self, keep: Duration) -> Result<(), Failure> {
         // Only the first backup yields to clients. Later backups must keep up with the clients'
         // writes.
         self.uploader.yields_to_clients =
             self.host.is_busy() && restore_points(&self.timeline.summaries()).is_empty();
 
         let feature_level = read::feature_level(&*self.host.state()?)?;
-        if self.pending.is_none() && self.needs_snapshot(keep_ms, feature_level) {
+        if self.pending.is_none() && self.needs_snapshot(keep, feature_level) {
             let snapshot = PendingSnapshot::build(&self.host, &self.timeline).await?;
             let index = snapshot.index;
-            let monotonic_ms = self.host.now().monotonic_ms;
+            let monotonic_ms = self.host.now().monotonic.as_millis();
             let point = BackupPoint { index, monotonic_ms, feature_level, ..Default::default() };
             self.add_point(point).await?;
             self.pending = Some(snapshot);
@@ -465,13 +466,14 @@ impl Writer {
     /// Whether there is no usable snapshot, or the last one is too old or has too much log after
     /// it. After an upgrade, a new snapshot lets releases without the old feature level restore the
     /// backup.
-    fn needs_snapshot(&self, keep_ms: u64, feature_level: FeatureLevel) -> bool {
+    fn needs_snapshot(&self, keep: Duration, feature_level: FeatureLevel) -> bool {
         let [base, later @ ..] = self.timeline.since_snapshot() else { return true };
         let segments = later.iter().flat_map(|point| &point.contents.log);
         let log_bytes: u64 = segments.map(|segment| segment.bytes).sum();
         let snapshot_bytes: u64 = base.contents.snapshot.iter().map(|part| part.bytes).sum();
         // Deleted records leave the store only together with their snapshot and its log.
-        let is_expired = base.summary.monotonic_ms + keep_ms < self.host.now().monotonic_ms;
+        let is_expired =
+            ClusterTime::from_millis(base.summary.monotonic_ms) + keep < self.host.now().monotonic;
         let is_log_too_long = log_bytes > LOG_BYTES_MIN.max(snapshot_bytes / 2);
         let is_outdated = base.summary.feature_level < feature_level;
         self.timeline.head().is_some() && (is_expired || is_log_too_long || is_outdated)
@@ -483,8 +485,8 @@ impl Writer {
         let time = read::time(&*view)?;
         let summary = BackupPoint {
             index: read::applied(&*view)?,
-            unix_ms: time.unix_ms,
-            monotonic_ms: time.monotonic_ms,
+            unix_ms: time.unix.as_millis(),
+            monotonic_ms: time.monotonic.as_millis(),
             fingerprint: state::fingerprint(&*view)?,
             feature_level: read::feature_level(&*view)?,
             version: self.host.release().version.to_owned(),
@@ -579,10 +581,10 @@ impl Writer {
     }
 
     /// Drops the points that are no longer wanted, except those whose uploads are unfinished.
-    pub fn thin(&mut self, now_ms: u64, keep_ms: u64) {
+    pub fn thin(&mut self, now: ClusterTime, keep: Duration) {
         let snapshot = self.pending.iter().map(|snapshot| snapshot.index);
         let packs = self.backlog.iter().map(|backlog| backlog.index);
-        self.timeline.thin(now_ms, keep_ms, &snapshot.chain(packs).collect::<Vec<_>>());
+        self.timeline.thin(now, keep, &snapshot.chain(packs).collect::<Vec<_>>());
     }
 
     /// Merges the small log segments of the points that are about to be published.
@@ -664,8 +666,8 @@ impl Writer {
     /// complete.
     pub async fn list_some(&mut self) -> Result<bool, Failure> {
         let mut listing = self.take_listing().await?;
-        let ends_ms = self.host.elapsed_ms() + LISTING_MS_MAX;
-        let has_ended = listing.read_while(|| self.host.elapsed_ms() < ends_ms).await?;
+        let deadline = self.host.instant() + LISTING_TIME_MAX;
+        let has_ended = listing.read_while(|| self.host.instant() < deadline).await?;
         *self.listing.get_mut() = Some(listing);
         Ok(has_ended)
     }

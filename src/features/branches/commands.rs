@@ -1,6 +1,8 @@
 //! Commands on merges, restores and loads. `changes.proto` explains their fields.
 
-use ratoon_model::limits::LOAD_IDLE_MS_MAX;
+use std::time::Duration;
+
+use ratoon_model::limits::LOAD_IDLE_MAX;
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1::cancel_merge_request::Which;
 use ratoon_model::proto::{
@@ -21,8 +23,11 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Planned<v1::BeginLoadRespons
     let collection = collection_from(request.collection)?;
     let note = note_from(request.note)?;
     let v1::BeginLoadRequest { idle_ms, step_rows, replace, .. } = request;
-    if !(1..=LOAD_IDLE_MS_MAX).contains(&idle_ms) {
-        return Err(invalid(format!("idle_ms must be from 1 to {LOAD_IDLE_MS_MAX}")).into());
+    let idle = Duration::from_millis(idle_ms);
+    if idle.is_zero() || idle > LOAD_IDLE_MAX {
+        return Err(
+            invalid(format!("idle_ms must be from 1 to {}", LOAD_IDLE_MAX.as_millis())).into()
+        );
     }
     if let Some(replacement) = &replace {
         replacement.validate()?;
@@ -32,7 +37,7 @@ pub fn begin_load(request: v1::BeginLoadRequest) -> Planned<v1::BeginLoadRespons
         .metered()
         .audit(Audit::data("begin load", &collection))
         .call(move |tx| {
-            load::begin_load(tx, &collection, note, replace, idle_ms, step_rows)?;
+            load::begin_load(tx, &collection, note, replace, idle, step_rows)?;
             Ok(v1::BeginLoadResponse { index: tx.index() })
         }))
 }

@@ -4,12 +4,13 @@
 //! A *chunk* is a piece of a file. `Packs` does the actual reading and storing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use ratoon_jobs::host::{Host, Priority, Task};
-use ratoon_model::types::Failure;
+use ratoon_model::types::{ClusterTime, Failure};
 
 use super::{Chunk, ChunkRef, ChunkSink, ChunkSource, Packs, Upload, User};
 
@@ -82,7 +83,7 @@ impl ChunkSink for LocalChunks {
         self.spawn(|own| async move { own.packs.store(&own.user, chunks).await }).boxed()
     }
 
-    fn now_ms(&self) -> u64 {
-        self.packs.host.now().monotonic_ms
+    fn elapsed(&self) -> Duration {
+        self.packs.host.now().monotonic - ClusterTime::ZERO
     }
 }

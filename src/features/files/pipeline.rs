@@ -1,21 +1,23 @@
 //! Chooses whether a pack is sent to each voter, or to one voter that passes it on to the next.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use ratoon_model::limits::PACK_ADD_MS_MIN;
-use ratoon_model::types::NodeId;
+use ratoon_api::parse::milliseconds;
+use ratoon_model::limits::PACK_ADD_MIN;
+use ratoon_model::types::{Instant, NodeId};
 
 /// The next trial is due after this many times the duration of the last trial, within these limits.
-const TRIAL_FACTOR: u64 = 20;
-const TRIAL_MS_MIN: u64 = 10_000;
-const TRIAL_MS_MAX: u64 = 60_000;
+const TRIAL_FACTOR: u32 = 20;
+const TRIAL_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const TRIAL_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
 /// How long a writer waits for the other nodes in a trial, where equally fast nodes may get the
-/// pack one after the other. Also how long a pipeline may take if the trial took `ms`. Afterwards,
+/// pack one after the other. Also how long a pipeline may take if the trial `took` that long. Afterwards,
 /// there must be time to send the pack directly.
-pub fn patience_ms(ms: u64) -> u64 {
-    (2 * ms + 250).min(PACK_ADD_MS_MIN / 2)
+pub fn patience(took: Duration) -> Duration {
+    (2 * took + Duration::from_millis(250)).min(PACK_ADD_MIN / 2)
 }
 
 /// What a node knows about the network paths to the other voters.
@@ -33,8 +35,8 @@ struct Trial {
     nodes: Vec<NodeId>,
     /// The bytes of the pack, including the packs that were queued before it.
     bytes: u64,
-    ms: u64,
-    next_ms: u64,
+    took: Duration,
+    next_at: Instant,
 }
 
 /// Counts bytes as queued until it is dropped.
@@ -50,7 +52,7 @@ impl Drop for Queued<'_> {
 pub enum PackRoute {
     Direct,
     Trial,
-    Pipeline { nodes: Vec<NodeId>, patience_ms: u64 },
+    Pipeline { nodes: Vec<NodeId>, patience: Duration },
 }
 
 impl Pipeline {
@@ -64,10 +66,10 @@ impl Pipeline {
         self.trial.lock().nodes.clear();
     }
 
-    pub fn route(&self, others: &[NodeId], bytes: u64, now_ms: u64) -> PackRoute {
+    pub fn route(&self, others: &[NodeId], bytes: u64, now: Instant) -> PackRoute {
         let mut trial = self.trial.lock();
-        if trial.next_ms <= now_ms {
-            trial.next_ms = now_ms + TRIAL_MS_MIN;
+        if trial.next_at <= now {
+            trial.next_at = now + TRIAL_INTERVAL_MIN;
             return PackRoute::Trial;
         }
         if trial.nodes.len() != others.len()
@@ -75,13 +77,14 @@ impl Pipeline {
         {
             return PackRoute::Direct;
         }
-        let patience_ms = patience_ms(trial.ms * bytes.max(trial.bytes) / trial.bytes);
-        PackRoute::Pipeline { nodes: trial.nodes.clone(), patience_ms }
+        let expected_ms = milliseconds(trial.took) * bytes.max(trial.bytes) / trial.bytes;
+        let patience = patience(Duration::from_millis(expected_ms));
+        PackRoute::Pipeline { nodes: trial.nodes.clone(), patience }
     }
 
-    pub fn record(&self, nodes: Vec<NodeId>, bytes: u64, ms: u64, now_ms: u64) {
-        let next_ms = now_ms + (TRIAL_FACTOR * ms).clamp(TRIAL_MS_MIN, TRIAL_MS_MAX);
-        *self.trial.lock() = Trial { nodes, bytes, ms, next_ms };
+    pub fn record(&self, nodes: Vec<NodeId>, bytes: u64, took: Duration, now: Instant) {
+        let next_at = now + (TRIAL_FACTOR * took).clamp(TRIAL_INTERVAL_MIN, TRIAL_INTERVAL_MAX);
+        *self.trial.lock() = Trial { nodes, bytes, took, next_at };
     }
 }
 
@@ -93,15 +96,37 @@ mod tests {
     fn a_pipeline_needs_a_recent_trial_in_which_all_voters_kept_up() {
         let pipeline = Pipeline::default();
         let [two, three, four] = [2, 3, 4].map(NodeId);
-        assert_eq!(pipeline.route(&[two, three], 100, 0), PackRoute::Trial);
-        assert_eq!(pipeline.route(&[two, three], 100, 1), PackRoute::Direct, "one trial at a time");
-        pipeline.record(vec![three, two], 100, 1_000, 1_000);
-        let through = |patience_ms| PackRoute::Pipeline { nodes: vec![three, two], patience_ms };
-        assert_eq!(pipeline.route(&[two, three], 10, 1_001), through(2_250));
-        assert_eq!(pipeline.route(&[two, three], 200, 1_001), through(4_250));
-        assert_eq!(pipeline.route(&[two, three], 900, 20_999), through(5_000));
-        assert_eq!(pipeline.route(&[two, four], 100, 1_001), PackRoute::Direct);
-        assert_eq!(pipeline.route(&[two, three, four], 100, 1_001), PackRoute::Direct);
-        assert_eq!(pipeline.route(&[two, three], 100, 21_000), PackRoute::Trial);
+        assert_eq!(pipeline.route(&[two, three], 100, Instant::ZERO), PackRoute::Trial);
+        assert_eq!(
+            pipeline.route(&[two, three], 100, Instant::from_millis(1)),
+            PackRoute::Direct,
+            "one trial at a time"
+        );
+        pipeline.record(vec![three, two], 100, Duration::from_secs(1), Instant::from_millis(1_000));
+        let through = |patience| PackRoute::Pipeline { nodes: vec![three, two], patience };
+        assert_eq!(
+            pipeline.route(&[two, three], 10, Instant::from_millis(1_001)),
+            through(Duration::from_millis(2_250))
+        );
+        assert_eq!(
+            pipeline.route(&[two, three], 200, Instant::from_millis(1_001)),
+            through(Duration::from_millis(4_250))
+        );
+        assert_eq!(
+            pipeline.route(&[two, three], 900, Instant::from_millis(20_999)),
+            through(Duration::from_secs(5))
+        );
+        assert_eq!(
+            pipeline.route(&[two, four], 100, Instant::from_millis(1_001)),
+            PackRoute::Direct
+        );
+        assert_eq!(
+            pipeline.route(&[two, three, four], 100, Instant::from_millis(1_001)),
+            PackRoute::Direct
+        );
+        assert_eq!(
+            pipeline.route(&[two, three], 100, Instant::from_millis(21_000)),
+            PackRoute::Trial
+        );
     }
 }

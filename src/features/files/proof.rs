@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join;
@@ -31,9 +32,9 @@ const CONCURRENT: usize = 32;
 /// The time limit for verifying chunks. After it, no further slice begins, and checking the
 /// outlines must suffice. Otherwise the transfer of a large file could never resume on a connection
 /// that breaks more often than the file can be read.
-const VERIFYING_MS_MAX: u64 = 1_000;
+const VERIFYING_TIME_MAX: Duration = Duration::from_secs(1);
 /// A request that can do without a complete proof starts no further read after this time.
-pub(super) const PROOF_MS_MAX: u64 = 5_000;
+pub(super) const PROOF_TIME_MAX: Duration = Duration::from_secs(5);
 /// One request looks at this many entries of lists, which stand for about 4 GiB.
 const LIST_ENTRIES_MAX: usize = 4 * CHUNKS_PER_CALL_MAX;
 
@@ -110,7 +111,7 @@ impl Packs {
         for root in roots {
             chunks.extend(lists.open(&*view, root)?);
         }
-        let proof = self.look_for(&*view, outlines_of(&*view, &chunks)?, PROOF_MS_MAX).await?;
+        let proof = self.look_for(&*view, outlines_of(&*view, &chunks)?, PROOF_TIME_MAX).await?;
         if proof.require_answers()?.lost.is_empty() && !state::is_corrupt(&*view, roots)? {
             return Ok(());
         }
@@ -122,19 +123,19 @@ impl Packs {
         &self,
         view: &dyn View,
         chunks: &[ChunkRef],
-        ms_max: u64,
+        time_max: Duration,
     ) -> Result<Proof, Failure> {
         let slice_bytes = self.options().packs.verified_bytes;
         if content_bytes(chunks) <= slice_bytes {
-            return self.look_for(view, packs_of(view, chunks)?, ms_max).await?.require_answers();
+            return self.look_for(view, packs_of(view, chunks)?, time_max).await?.require_answers();
         }
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         let mut proof =
-            self.look_for(view, outlines_of(view, chunks)?, ms_max).await?.require_answers()?;
+            self.look_for(view, outlines_of(view, chunks)?, time_max).await?.require_answers()?;
         let mut rest = chunks;
-        while !rest.is_empty() && self.host.elapsed_ms() - began_ms < VERIFYING_MS_MAX {
+        while !rest.is_empty() && self.host.instant() - began < VERIFYING_TIME_MAX {
             let slice = first_chunks(rest, slice_bytes);
-            let verified = self.look_for(view, packs_of(view, slice)?, VERIFYING_MS_MAX).await?;
+            let verified = self.look_for(view, packs_of(view, slice)?, VERIFYING_TIME_MAX).await?;
             proof.lost.extend(verified.require_answers()?.lost);
             rest = &rest[slice.len()..];
         }
@@ -142,21 +143,21 @@ impl Packs {
         Ok(proof)
     }
 
-    /// Reads packs, and marks the lost ones as corrupt. It starts no read after `ms_max`.
+    /// Reads packs, and marks the lost ones as corrupt. It starts no read after `time_max`.
     pub(super) async fn look_for(
         &self,
         view: &dyn View,
         packs: Vec<Sought>,
-        ms_max: u64,
+        time_max: Duration,
     ) -> Result<Proof, Failure> {
         let (corrupt, others): (Vec<_>, Vec<_>) =
             packs.into_iter().partition(|pack| pack.row.is_corrupt);
         let mut proof =
             Proof { lost: corrupt.iter().map(|pack| pack.id).collect(), ..Proof::default() };
 
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         let results: Vec<_> = stream::iter(others)
-            .take_while(|_| ready(self.host.elapsed_ms() - began_ms < ms_max))
+            .take_while(|_| ready(self.host.instant() - began < time_max))
             .map(|pack| async move { (self.read_sought(view, &pack).await, pack) })
             .buffer_unordered(CONCURRENT)
             .collect()

@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -31,7 +32,7 @@ use crate::PackNotes;
 const FETCH_READS: usize = 2;
 /// The number of attempts for a failing read.
 const FETCH_ATTEMPTS: usize = 3;
-const FETCH_PAUSE_MS: u64 = 1_000;
+const FETCH_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) const REPAIR_HINT: &str = "upload the file again, or run `ratoon backup repair`";
 
@@ -221,7 +222,7 @@ impl Packs {
                 self.options().packs.searched_rows,
                 &mut extents,
             )?;
-            self.host.sleep(1).await;
+            self.host.sleep(Duration::from_millis(1)).await;
         }
         extents.sort_by_key(|extent| extent.offset);
         Ok(extents)
@@ -250,9 +251,7 @@ impl Packs {
     ) -> Result<Vec<StoredChunk>, Failure> {
         for _ in 1..FETCH_ATTEMPTS {
             match self.read_run(id, row, run, Extent::verify).await {
-                Err(failure) if failure.code != Code::Corrupt => {
-                    self.host.sleep(FETCH_PAUSE_MS).await
-                }
+                Err(failure) if failure.code != Code::Corrupt => self.host.sleep(FETCH_PAUSE).await,
                 result => return result,
             }
         }
@@ -289,14 +288,14 @@ impl Packs {
 
     /// Reads and verifies a whole pack.
     pub async fn fetch(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
-        Ok(Pack::of_stored(id.deadline_ms, self.fetch_chunks(id, row, |_| true).await?))
+        Ok(Pack::of_stored(id.deadline, self.fetch_chunks(id, row, |_| true).await?))
     }
 
     /// Like `fetch`, but rebuilds a corrupt index. The pack's id proves that the result is complete.
     pub async fn fetch_or_rebuild(&self, id: PackId, row: &PackRow) -> Result<Pack, Failure> {
         match self.fetch(id, row).await {
             Err(failure) if failure.code == Code::Corrupt => {
-                let pack = Pack::of_stored(id.deadline_ms, self.salvage(id, row, |_| true).await);
+                let pack = Pack::of_stored(id.deadline, self.salvage(id, row, |_| true).await);
                 if pack.id == id { Ok(pack) } else { Err(failure) }
             }
             fetched => fetched,

@@ -8,6 +8,7 @@
 //! permanently, so a repair neither waits for it nor writes to it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_model::kv::View;
@@ -45,7 +46,7 @@ impl Packs {
         let (former, current): (Vec<_>, Vec<_>) =
             page.into_iter().partition(|(_, row)| is_former(&stores, &row.store));
         let current = current.into_iter().map(Sought::outline).collect();
-        self.look_for(&*view, current, u64::MAX).await?.require_answers()?;
+        self.look_for(&*view, current, Duration::MAX).await?.require_answers()?;
         self.mark_unreadable(&*view, former).await?;
         Ok(match walk {
             PackWalk::Before(id) => id.to_bytes(),
@@ -60,7 +61,7 @@ impl Packs {
     ) -> Result<(), Failure> {
         let mut unread: Vec<PackId> = packs.iter().map(|(id, _)| *id).collect();
         let packs = packs.into_iter().map(Sought::outline).collect();
-        let proof = self.look_for(view, packs, u64::MAX).await?;
+        let proof = self.look_for(view, packs, Duration::MAX).await?;
         if proof.failure.is_none() {
             return Ok(());
         }

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::try_join;
 use parking_lot::MutexGuard;
@@ -22,26 +23,26 @@ use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::PutMode;
 use ratoon_jobs::host::{FileOptions, Host, Place};
 use ratoon_model::kv::View;
-use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MS_MIN, UPLOAD_IDLE_MS};
+use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MIN, UPLOAD_IDLE};
 use ratoon_model::pack::{Pack, PackId, StoredChunk};
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_model::types::{
-    Code, Command, Consistency, Digest, Failure, FileCommand, Name, RegisteredClient, Request,
-    ShownDuration,
+    ClusterTime, Code, Command, Consistency, Digest, Failure, FileCommand, Name, RegisteredClient,
+    Request, ShownDuration,
 };
 use ratoon_store::{RequestError, read};
 
-use super::proof::{Lists, PROOF_MS_MAX, Proof};
+use super::proof::{Lists, PROOF_TIME_MAX, Proof};
 use super::state::messages::ChunkRow;
 use super::state::{self, UPLOAD_BYTES_MIN, Wait};
 use super::{Chunk, ChunkRef};
 use crate::PackNotes;
 
 /// The time that must be left before the deadline of a stored pack, for the entry that adds it.
-const ADD_MS: u64 = 2_000;
+const ADD_TIME: Duration = Duration::from_secs(2);
 /// Upper bound of the extended deadline for a pack that has missed its first deadline. A pack that
 /// is never added takes disk space for this long.
-const PACK_ADD_MS_MAX: u64 = 6 * 3_600_000;
+const PACK_ADD_MAX: Duration = Duration::from_hours(6);
 
 /// The client and the namespace that store or read chunks.
 #[derive(Clone, Debug)]
@@ -102,10 +103,10 @@ fn chunks_where<'a>(
 /// Returns a longer timeout for a retry, if storing a pack took so long that its deadline cannot be
 /// met. The deadline is part of the pack's name, so the pack must then be stored again. Without
 /// more time, no pack would ever cross a slow connection.
-fn longer_time_ms(allowed_ms: u64, took_ms: u64) -> Option<u64> {
-    let longer_ms = (4 * took_ms).min(PACK_ADD_MS_MAX);
-    let misses_deadline = took_ms + ADD_MS > allowed_ms;
-    (misses_deadline && longer_ms > allowed_ms).then_some(longer_ms)
+fn longer_time(allowed: Duration, took: Duration) -> Option<Duration> {
+    let longer = (4 * took).min(PACK_ADD_MAX);
+    let misses_deadline = took + ADD_TIME > allowed;
+    (misses_deadline && longer > allowed).then_some(longer)
 }
 
 /// A node's access to the content of files.
@@ -145,7 +146,7 @@ impl Packs {
         let reused = chunks_where(contents.iter().flatten(), |chunk| {
             keeps_stored_copy(&*view, chunk, &store)
         })?;
-        let proof = self.prove(&*view, &reused, PROOF_MS_MAX).await?;
+        let proof = self.prove(&*view, &reused, PROOF_TIME_MAX).await?;
         let mut missing = Vec::new();
         for content in contents {
             let found = chunks_where(&content, |chunk| proof.covers(&*view, chunk))?;
@@ -180,9 +181,9 @@ impl Packs {
     /// Whether a sweep may soon delete the chunk that a user relies on: nothing refers to it, and
     /// no upload has renewed it lately.
     fn is_expiring(&self, view: &dyn View, user: &User, row: &ChunkRow) -> Result<bool, Failure> {
-        let renewal_ms = self.options().upload_ms.min(UPLOAD_IDLE_MS) / 4;
-        let now_ms = self.host.now().monotonic_ms;
-        let needs_renewal = |wait: Wait| !wait.is_uploaded || wait.since_ms + renewal_ms <= now_ms;
+        let renewal = self.options().upload_ttl.min(UPLOAD_IDLE) / 4;
+        let now = self.host.now().monotonic;
+        let needs_renewal = |wait: Wait| !wait.is_uploaded || wait.since + renewal <= now;
         let namespaces = match &user.client {
             Some(client) => row.namespaces_of(view, client)?,
             None => vec![user.namespace.clone()],
@@ -227,7 +228,7 @@ impl Packs {
         let content = chunks.iter().map(|chunk| &chunk.reference).filter(|chunk| !chunk.is_list());
         let reused =
             chunks_where(content, |chunk| Ok(reusable(&*view, user, chunk, &store)?.is_some()))?;
-        let proof = self.prove(&*view, &reused, u64::MAX).await?;
+        let proof = self.prove(&*view, &reused, Duration::MAX).await?;
         for chunk in chunks {
             let exists = chunk.reference.is_list() || proof.covers(&*view, &chunk.reference)?;
             match reusable(&*view, user, &chunk.reference, &store)? {
@@ -268,13 +269,16 @@ impl Packs {
         // write, which hides the latency of those reads.
         let view = self.host.state()?;
         let duplicates = chunks_where(&sent, |chunk| keeps_stored_copy(&*view, chunk, &store))?;
-        let (pack, mut proof) =
-            try_join(self.write_pack(store, stored), self.prove(&*view, &duplicates, u64::MAX))
-                .await?;
+        let (pack, mut proof) = try_join(
+            self.write_pack(store, stored),
+            self.prove(&*view, &duplicates, Duration::MAX),
+        )
+        .await?;
 
-        proof
-            .present
-            .insert(PackId { deadline_ms: pack.deadline_ms, digest: Digest::of(&pack.index) });
+        proof.present.insert(PackId {
+            deadline: ClusterTime::from_millis(pack.deadline_ms),
+            digest: Digest::of(&pack.index),
+        });
         add.pack = Some(pack);
 
         match self.add(user, add.clone()).await {
@@ -295,7 +299,7 @@ impl Packs {
     async fn require_kept_copies(&self, sent: &[ChunkRef], proof: &Proof) -> Result<(), Failure> {
         let view = self.host.state()?;
         let unproved = chunks_where(sent, |chunk| Ok(!proof.covers(&*view, chunk)?))?;
-        let proof = self.prove(&*view, &unproved, u64::MAX).await?;
+        let proof = self.prove(&*view, &unproved, Duration::MAX).await?;
         for chunk in &unproved {
             if !proof.covers(&*view, chunk)? {
                 let message = "a chunk has just been lost or moved";
@@ -309,7 +313,7 @@ impl Packs {
         match ratoon_quotas::require_swept(view, &user.namespace) {
             Err(RequestError::Refused(refusal)) => {
                 Err(refusal
-                    .hint(ratoon_quotas::wait_for_sweep(ShownDuration(self.options().grace_ms))))
+                    .hint(ratoon_quotas::wait_for_sweep(ShownDuration(self.options().grace))))
             }
             other => Ok(other?),
         }
@@ -351,23 +355,28 @@ impl Packs {
         store: String,
         chunks: Vec<StoredChunk>,
     ) -> Result<NewPack, Failure> {
-        let mut allowed_ms = self.options().grace_ms.max(PACK_ADD_MS_MIN);
+        let mut allowed = self.options().grace.max(PACK_ADD_MIN);
         loop {
-            let began_ms = self.host.elapsed_ms();
-            let deadline_ms = self.host.now().monotonic_ms + allowed_ms;
-            let pack = Pack::of_stored(deadline_ms, chunks.clone());
+            let began = self.host.instant();
+            let deadline = self.host.now().monotonic + allowed;
+            let pack = Pack::of_stored(deadline, chunks.clone());
             let holders = if store.is_empty() {
                 self.replicate(&pack).await?
             } else {
                 self.put(self.store_place(&store)?, &pack).await?;
                 Vec::new()
             };
-            if let Some(longer_ms) = longer_time_ms(allowed_ms, self.host.elapsed_ms() - began_ms) {
-                allowed_ms = longer_ms;
+            if let Some(longer) = longer_time(allowed, self.host.instant() - began) {
+                allowed = longer;
                 continue;
             }
             fault::point(Point::PackReplicated);
-            return Ok(NewPack { deadline_ms, index: pack.pieces[0].clone(), holders, store });
+            return Ok(NewPack {
+                deadline_ms: deadline.as_millis(),
+                index: pack.pieces[0].clone(),
+                holders,
+                store,
+            });
         }
     }
 
@@ -388,17 +397,20 @@ mod tests {
 
     #[test]
     fn a_pack_that_would_miss_its_deadline_gets_time_for_a_link_of_that_speed() {
-        assert_eq!(longer_time_ms(10_000, 7_000), None);
-        for took_ms in [9_000, 65_000, 3_600_000] {
-            let allowed_ms = longer_time_ms(10_000, took_ms).expect("it is late");
-            assert_eq!(longer_time_ms(allowed_ms, 3 * took_ms), None);
+        assert_eq!(longer_time(Duration::from_secs(10), Duration::from_secs(7)), None);
+        for took in [9, 65, 3_600].map(Duration::from_secs) {
+            let allowed = longer_time(Duration::from_secs(10), took).expect("it is late");
+            assert_eq!(longer_time(allowed, 3 * took), None);
         }
     }
 
     #[test]
     fn a_machine_that_was_suspended_does_not_move_a_deadline_far_ahead() {
-        let week_ms = 7 * 24 * 3_600_000;
-        assert_eq!(longer_time_ms(10_000, week_ms), Some(PACK_ADD_MS_MAX));
-        assert_eq!(longer_time_ms(PACK_ADD_MS_MAX, week_ms), None);
+        let week = 7 * 24 * 3_600_000;
+        assert_eq!(
+            longer_time(Duration::from_secs(10), Duration::from_millis(week)),
+            Some(PACK_ADD_MAX)
+        );
+        assert_eq!(longer_time(PACK_ADD_MAX, Duration::from_millis(week)), None);
     }
 }

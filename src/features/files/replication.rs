@@ -10,6 +10,8 @@
 //! - *Trial*: direct, but it waits longer for slow voters, and records how long they took. A
 //!   pipeline is used only while it keeps up with the last trial.
 
+use std::time::Duration;
+
 use futures::StreamExt;
 use futures::future::{Either, select, try_join};
 use futures::stream::FuturesUnordered;
@@ -20,15 +22,15 @@ use ratoon_store::read;
 
 use super::{Packs, state};
 use crate::PackNotes;
-use crate::pipeline::{PackRoute, patience_ms};
+use crate::pipeline::{PackRoute, patience};
 
 /// The minimum number of chunks for a pack to use a pipeline. For smaller packs, round trips matter
 /// more than bandwidth.
 const PIPELINE_CHUNKS_MIN: usize = 4;
 
-/// How long a writer waits for the other nodes, once a quorum has stored its pack in `quorum_ms`.
-fn linger_ms(quorum_ms: u64) -> u64 {
-    quorum_ms + 20
+/// How long a writer waits for the other nodes, once a quorum has stored its pack in `quorum_time`.
+fn linger(quorum_time: Duration) -> Duration {
+    quorum_time + Duration::from_millis(20)
 }
 
 impl Packs {
@@ -36,34 +38,33 @@ impl Packs {
     /// voters.
     pub(super) async fn replicate(&self, pack: &Pack) -> Result<Vec<u64>, Failure> {
         let voters = read::conf_state(&*self.host.state()?)?.voters;
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         let other_voters = self.without_this_node(&voters);
         // The first piece of a pack is its index, and each further piece is a chunk.
         let is_small = pack.pieces.len() <= PIPELINE_CHUNKS_MIN;
         if other_voters.len() < 2 || is_small {
-            return self.send_to_each(&voters, pack, linger_ms).await;
+            return self.send_to_each(&voters, pack, linger).await;
         }
 
         let pipeline = &self.host.notes::<PackNotes>().pipeline;
         // The guard counts this pack as in flight until the function returns.
         let (_queued, bytes) = pipeline.queue(pack.size() as u64);
-        match pipeline.route(&other_voters, bytes, began_ms) {
-            PackRoute::Direct => self.send_to_each(&voters, pack, linger_ms).await,
+        match pipeline.route(&other_voters, bytes, began) {
+            PackRoute::Direct => self.send_to_each(&voters, pack, linger).await,
             PackRoute::Trial => {
-                let holders = self.send_to_each(&voters, pack, patience_ms).await?;
-                let now_ms = self.host.elapsed_ms();
-                pipeline.record(self.without_this_node(&holders), bytes, now_ms - began_ms, now_ms);
+                let holders = self.send_to_each(&voters, pack, patience).await?;
+                let now = self.host.instant();
+                pipeline.record(self.without_this_node(&holders), bytes, now - began, now);
                 Ok(holders)
             }
-            PackRoute::Pipeline { nodes, patience_ms } => {
+            PackRoute::Pipeline { nodes, patience } => {
                 let sending = Box::pin(self.send_through(nodes, &voters, pack));
-                if let Either::Left((Ok(()), _)) =
-                    select(sending, self.host.sleep(patience_ms)).await
+                if let Either::Left((Ok(()), _)) = select(sending, self.host.sleep(patience)).await
                 {
                     return Ok(voters.clone());
                 }
                 pipeline.failed();
-                self.send_to_each(&voters, pack, linger_ms).await
+                self.send_to_each(&voters, pack, linger).await
             }
         }
     }
@@ -88,16 +89,16 @@ impl Packs {
         try_join(self.put(Place::Pipeline(nodes), pack), store_here).await.map(drop)
     }
 
-    /// Sends the pack directly to each voter, and returns the holders, the fastest first. `wait_ms`
+    /// Sends the pack directly to each voter, and returns the holders, the fastest first. `wait`
     /// maps the time that a quorum took to the time that the other voters still get. A voter that
     /// is slower than that fetches the pack later.
     async fn send_to_each(
         &self,
         voters: &[u64],
         pack: &Pack,
-        wait_ms: fn(u64) -> u64,
+        wait: fn(Duration) -> Duration,
     ) -> Result<Vec<u64>, Failure> {
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         let put = |node: u64| async move {
             self.put(Place::Node(NodeId(node)), pack).await.map(|()| node)
         };
@@ -116,8 +117,8 @@ impl Packs {
             }
         }
 
-        let quorum_ms = self.host.elapsed_ms() - began_ms;
-        let mut late_puts = puts.take_until(self.host.sleep(wait_ms(quorum_ms)));
+        let quorum_time = self.host.instant() - began;
+        let mut late_puts = puts.take_until(self.host.sleep(wait(quorum_time)));
         while let Some(result) = late_puts.next().await {
             // A failure does not matter any more, because a quorum has the pack.
             if let Ok(node) = result {

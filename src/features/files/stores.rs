@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,17 +18,17 @@ use futures::future::{Either, join_all, select};
 use futures::{StreamExt, TryStreamExt, stream};
 use ratoon_api::objects::{Listing, Objects, PutMode};
 use ratoon_jobs::host::{Host, Job, JobStep, Place};
-use ratoon_model::types::{Code, Failure, ShownDuration};
+use ratoon_model::types::{Code, Failure, Instant, ShownDuration};
 use ratoon_store::read;
 
 use super::{Packs, state};
 use crate::PackNotes;
 use crate::notes::StoreHealth;
 
-const PROBE_EVERY_MS: u64 = 10_000;
-const PROBE_MS_MAX: u64 = 10_000;
+const PROBE_EVERY: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a waiting call asks for a probe, and the job looks for such requests.
-const POLL_MS: u64 = 1_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An empty directory to list, and an object to write.
 const PROBE_DIRECTORY: &str = "probes";
 const PROBE_OBJECT: &str = "probe";
@@ -35,7 +36,7 @@ const PROBE_OBJECT: &str = "probe";
 /// The job that sends the probes.
 pub struct StoreProbes {
     packs: Packs,
-    due_ms: u64,
+    due_at: Instant,
 }
 
 /// A store whose calls are aborted when a probe fails.
@@ -60,7 +61,7 @@ impl Packs {
 
 impl StoreProbes {
     pub fn new(host: Arc<dyn Host>) -> StoreProbes {
-        StoreProbes { packs: Packs::new(host), due_ms: 0 }
+        StoreProbes { packs: Packs::new(host), due_at: Instant::ZERO }
     }
 
     /// Returns the stores that must be probed. A store that gets no new packs and has no old packs
@@ -109,10 +110,11 @@ impl StoreProbes {
         url: &str,
         probe: impl Future<Output = Result<(), Failure>>,
     ) -> Option<Failure> {
-        match select(pin!(probe), self.packs.host.sleep(PROBE_MS_MAX)).await {
+        match select(pin!(probe), self.packs.host.sleep(PROBE_TIMEOUT)).await {
             Either::Left((result, _)) => result.err(),
             Either::Right(_) => {
-                let message = format!("{url} has not answered for {}", ShownDuration(PROBE_MS_MAX));
+                let message =
+                    format!("{url} has not answered for {}", ShownDuration(PROBE_TIMEOUT));
                 Some(Failure::new(Code::StoreFailed, message))
             }
         }
@@ -124,9 +126,9 @@ impl Job for StoreProbes {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let host = self.packs.host.clone();
         let needed = self.needed_stores()?;
-        let are_all_due = self.due_ms <= host.elapsed_ms();
+        let are_all_due = self.due_at <= host.instant();
         if are_all_due {
-            self.due_ms = host.elapsed_ms() + PROBE_EVERY_MS;
+            self.due_at = host.instant() + PROBE_EVERY;
         }
         host.notes::<PackNotes>().stores.lock().retain(|place, _| needed.contains_key(place));
         let mut probes = Vec::new();
@@ -141,7 +143,7 @@ impl Job for StoreProbes {
             }
         }
         join_all(probes).await;
-        Ok(JobStep::Idle { pause_ms: POLL_MS })
+        Ok(JobStep::Idle { pause: POLL_INTERVAL })
     }
 }
 
@@ -179,7 +181,7 @@ impl Watched {
             if let Some(outage) = self.outage() {
                 return Err(outage);
             }
-            match select(&mut call, self.host.sleep(POLL_MS)).await {
+            match select(&mut call, self.host.sleep(POLL_INTERVAL)).await {
                 Either::Left((result, _)) => return result.inspect_err(|_| self.request_probe()),
                 Either::Right(_) => self.request_probe(),
             }

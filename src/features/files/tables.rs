@@ -6,7 +6,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::v1::FileStorage;
-use ratoon_model::types::{CollectionId, Name, Risk};
+use ratoon_model::types::{ClusterTime, CollectionId, Name, Risk};
 use ratoon_store::key::Key;
 use ratoon_store::stored::{Charge, Encoded};
 use ratoon_store::table::{AnyTable, Charges, Fate, Table};
@@ -53,10 +53,11 @@ pub const UNREFERENCED: Table<Queued, Deleted> =
 pub const UPLOADS: Table<(ChunkDigest, Name), Upload> =
     Table::of_rows(0x63, Fate::Kept).charged(upload_charges);
 /// A secondary index of the uploads, by their monotonic time.
-pub const UPLOAD_ORDER: Table<(u64, ChunkDigest, Name), ()> = Table::of_messages(0x64, Fate::Kept);
+pub const UPLOAD_ORDER: Table<(ClusterTime, ChunkDigest, Name), ()> =
+    Table::of_messages(0x64, Fate::Kept);
 
 /// Whether a chunk waits as an upload, since which monotonic time, and its digest.
-pub type Queued = (bool, u64, Bytes);
+pub type Queued = (bool, ClusterTime, Bytes);
 
 /// A digest that other fields of a key may follow.
 pub struct ChunkDigest(pub Bytes);
@@ -76,7 +77,7 @@ impl Key for ChunkDigest {
 pub struct Upload {
     pub bytes: u64,
     /// Monotonic time of the last renewal.
-    pub since_ms: u64,
+    pub since: ClusterTime,
 }
 
 /// Who pays for a chunk in its grace period. It is empty in the queue of uploads.

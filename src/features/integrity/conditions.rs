@@ -1,15 +1,18 @@
 //! The health conditions of scrubs.
 
+use std::time::Duration;
+
 use ratoon_jobs::conditions::{Finding, HealthRules, Observation, seconds};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::types::ConditionCode as Code;
+use ratoon_model::types::UnixTime;
 use ratoon_store::{StateError, read};
 
 use super::state::status;
 
 /// A scrub cycle may take this long, in addition to one more interval.
-const SCRUB_CYCLE_MS: u64 = 24 * 3_600_000;
+const SCRUB_CYCLE: Duration = Duration::from_hours(24);
 
 pub struct Rules;
 
@@ -19,7 +22,7 @@ impl HealthRules for Rules {
         view: &dyn View,
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError> {
-        Ok(scrubs(&status(view)?, read::created_unix_ms(view)?, observation))
+        Ok(scrubs(&status(view)?, read::created_at(view)?, observation))
     }
 
     fn is_undecided(
@@ -30,14 +33,13 @@ impl HealthRules for Rules {
     ) -> Result<bool, StateError> {
         // Only the leader reports it.
         Ok(earlier.code == Code::ScrubOverdue
-            && overdue_scrub_ms(&status(view)?, read::created_unix_ms(view)?, observation)
-                .is_some())
+            && overdue_scrub(&status(view)?, read::created_at(view)?, observation).is_some())
     }
 }
 
 fn scrubs(
     status: &v1::ScrubStatus,
-    created_unix_ms: u64,
+    created_at: UnixTime,
     observation: &Observation<'_>,
 ) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -46,27 +48,29 @@ fn scrubs(
     }
     // Only the setting of the leader counts.
     let leads = observation.status.leader == observation.status.id;
-    if leads && let Some(passed_ms) = overdue_scrub_ms(status, created_unix_ms, observation) {
-        let message = format!("no full scrub has ended for {}", seconds(passed_ms));
+    if leads && let Some(passed) = overdue_scrub(status, created_at, observation) {
+        let message = format!("no full scrub has ended for {}", seconds(passed));
         found.push(Finding::new(Code::ScrubOverdue, "", message));
     }
     found
 }
 
 /// The time since the last full scrub, if the next one is overdue.
-fn overdue_scrub_ms(
+fn overdue_scrub(
     status: &v1::ScrubStatus,
-    created_unix_ms: u64,
+    created_at: UnixTime,
     observation: &Observation<'_>,
-) -> Option<u64> {
-    let last_unix_ms =
-        status.last_cycle.as_ref().map_or(created_unix_ms, |cycle| cycle.finished_unix_ms);
+) -> Option<Duration> {
+    let last_ended_at = status
+        .last_cycle
+        .as_ref()
+        .map_or(created_at, |cycle| UnixTime::from_millis(cycle.finished_unix_ms));
     // An unconfirmed clock jump does not count as time in which a scrub could have run.
-    let passed_ms = observation
+    let passed = observation
         .now
-        .unix_ms
-        .saturating_sub(last_unix_ms)
-        .saturating_sub(observation.status.clock_unconfirmed_ms);
-    let every_ms = observation.scrub_every_ms;
-    (every_ms > 0 && passed_ms > 2 * every_ms + SCRUB_CYCLE_MS).then_some(passed_ms)
+        .unix
+        .since(last_ended_at)
+        .saturating_sub(Duration::from_millis(observation.status.clock_unconfirmed_ms));
+    let every = observation.scrub_every;
+    (!every.is_zero() && passed > 2 * every + SCRUB_CYCLE).then_some(passed)
 }

@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -25,25 +26,25 @@ use ratoon_model::proto::internal::v1::{
     OpenedView, RangeCall, RowRange, RowRanges, RowSum, SourceView, StoredRow,
 };
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId};
-use ratoon_replica::health::{Findings, VIEW_IDLE_MS};
+use ratoon_replica::health::{Findings, VIEW_IDLE};
 
 use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
 
 /// The patience when an operator or a repair is waiting to go on.
-pub(super) const SHORT_PATIENCE_MS: u64 = 5_000;
+pub(super) const SHORT_PATIENCE: Duration = Duration::from_secs(5);
 /// The patience of background work. It expires before the other nodes drop their idle views.
-pub(super) const LONG_PATIENCE_MS: u64 = VIEW_IDLE_MS / 2;
+pub(super) const LONG_PATIENCE: Duration = VIEW_IDLE.checked_div(2).expect("not zero");
 const OPEN_WITHOUT_REFRESH: CallKind = CallKind::Open(false);
 
 pub(super) type Sums = BTreeMap<NodeId, RowSum>;
 
 /// Calls a node, which may be this one. Retries the call after a retryable failure, for
-/// `patience_ms`.
+/// `patience`.
 pub async fn ask(
     host: &Arc<dyn Host>,
     node: NodeId,
     call: &ScrubCall,
-    patience_ms: u64,
+    patience: Duration,
 ) -> Result<ScrubAnswer, Failure> {
     let once = || async {
         if node == host.id() {
@@ -52,7 +53,7 @@ pub async fn ask(
             host.call(node, call.clone()).await
         }
     };
-    host.retry(patience_ms, once).await
+    host.retry(patience, once).await
 }
 
 /// What the calls and votes have shown so far.
@@ -69,7 +70,7 @@ pub(super) struct Tally {
     pub other_releases: BTreeMap<NodeId, String>,
     pub wire_bytes: u64,
     /// The longest time that a node took for one call.
-    pub work_ms: u64,
+    pub work_time: Duration,
 }
 
 /// The views of all nodes at one log index.
@@ -79,7 +80,7 @@ pub(super) struct Copies<'a> {
     pub quorum: Quorum,
     /// The index, chain and voters that most nodes have reported for their views.
     pub opened: OpenedView,
-    pub patience_ms: u64,
+    pub patience: Duration,
     /// Names the views in calls: the index of the entry, or a timestamp if there is no entry.
     index: Index,
     /// Nodes that are asked for the state that they happen to have, instead of the state at
@@ -89,13 +90,13 @@ pub(super) struct Copies<'a> {
 }
 
 impl<'a> Copies<'a> {
-    fn new(host: &'a Arc<dyn Host>, index: Index, nodes: Vec<NodeId>, patience_ms: u64) -> Self {
+    fn new(host: &'a Arc<dyn Host>, index: Index, nodes: Vec<NodeId>, patience: Duration) -> Self {
         Copies {
             host,
             nodes,
             quorum: Quorum::default(),
             opened: OpenedView::default(),
-            patience_ms,
+            patience,
             index,
             stale_views: BTreeSet::new(),
             tally: Mutex::default(),
@@ -109,10 +110,10 @@ impl<'a> Copies<'a> {
         host: &'a Arc<dyn Host>,
         nodes: Vec<NodeId>,
         refreshes: bool,
-        patience_ms: u64,
+        patience: Duration,
     ) -> Result<Self, Failure> {
         let index = host.propose(Command::COMPUTE_DIGEST).await?.index;
-        let mut copies = Self::new(host, index, nodes, patience_ms);
+        let mut copies = Self::new(host, index, nodes, patience);
         let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
         let views: Vec<_> = answers.into_values().filter_map(|answer| answer.opened).collect();
         let occurrences = |view: &OpenedView| views.iter().filter(|other| *other == view).count();
@@ -127,7 +128,7 @@ impl<'a> Copies<'a> {
     /// This commits no entry, so it needs no leader.
     pub async fn open_trusted(host: &'a Arc<dyn Host>, trusted: NodeId) -> Result<Self, Failure> {
         let nodes = vec![trusted, host.id()];
-        let mut copies = Self::new(host, host.now().monotonic_ms, nodes, SHORT_PATIENCE_MS);
+        let mut copies = Self::new(host, host.now().monotonic.as_millis(), nodes, SHORT_PATIENCE);
         copies.stale_views.extend(&copies.nodes);
         let answer = copies.ask(&copies.nodes, OPEN_WITHOUT_REFRESH).await.remove(&trusted);
         let Some(opened) = answer.and_then(|answer| answer.opened) else {
@@ -153,9 +154,9 @@ impl<'a> Copies<'a> {
         let lost: Vec<_> = std::mem::take(&mut self.tally().lost).into_keys().collect();
         self.stale_views.extend(&lost);
         // These nodes have used up their patience already, so each gets a single attempt.
-        let usual_patience_ms = std::mem::replace(&mut self.patience_ms, 0);
+        let usual_patience = std::mem::replace(&mut self.patience, Duration::ZERO);
         let answers = self.ask(&lost, OPEN_WITHOUT_REFRESH).await;
-        self.patience_ms = usual_patience_ms;
+        self.patience = usual_patience;
         let own_id = self.host.id();
         for node in lost {
             if node == own_id || answers.contains_key(&node) {
@@ -198,7 +199,7 @@ impl<'a> Copies<'a> {
         }
         let is_stale = self.stale_views.contains(&node);
         let call = ScrubCall { index: self.index, is_stale, kind: Some(kind) };
-        let result = ask(self.host, node, &call, self.patience_ms).await;
+        let result = ask(self.host, node, &call, self.patience).await;
         let answer = self.unless_lost(node, result)?;
 
         let mut tally = self.tally();
@@ -208,7 +209,7 @@ impl<'a> Copies<'a> {
         if answer.version != self.host.release().version {
             tally.other_releases.insert(node, answer.version.clone());
         }
-        tally.work_ms = tally.work_ms.max(answer.work_ms);
+        tally.work_time = tally.work_time.max(Duration::from_millis(answer.work_ms));
         if node != self.host.id() {
             tally.wire_bytes += (call.encoded_len() + answer.encoded_len()) as u64;
         }
@@ -236,7 +237,7 @@ impl<'a> Copies<'a> {
             |row: &StoredRow| OwnRow::new(self.index, range.column_family(), &row.key, &row.value);
         let compared: Vec<_> = own.iter().map(hashed).collect();
         let result =
-            self.host.retry(self.patience_ms, || difference::fetch(range, &compared, call)).await;
+            self.host.retry(self.patience, || difference::fetch(range, &compared, call)).await;
         let Difference { lacking, surplus } = self.unless_lost(source, result)?;
 
         let mut rows: BTreeMap<_, _> = own.iter().map(|row| (&row.key[..], row)).collect();

@@ -6,6 +6,7 @@
 //! its own rows wherever the others cannot decide.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use ratoon_model::proto::v1::{NodeStatus, StatusResponse};
@@ -26,7 +27,8 @@ pub async fn end_dispute(
         "trusted" => trusted.0, "client" => %client);
     let trust = Trust { node: trusted.0, client: client.to_string() };
     let call = ScrubCall { kind: Some(CallKind::Trust(trust)), ..ScrubCall::default() };
-    let calls: Vec<_> = informed.iter().map(|node| ask(host, NodeId(*node), &call, 0)).collect();
+    let calls: Vec<_> =
+        informed.iter().map(|node| ask(host, NodeId(*node), &call, Duration::ZERO)).collect();
     join_all(calls).await.into_iter().try_for_each(|answer| answer.map(drop))?;
     Ok(informed)
 }

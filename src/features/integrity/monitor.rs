@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -24,20 +25,20 @@ use futures::stream::FuturesUnordered;
 use ratoon_api::backoff::Backoff;
 use ratoon_jobs::host::{Job, JobStep};
 use ratoon_model::kv::KvError;
-use ratoon_model::types::{Failure, Index, NodeId};
+use ratoon_model::types::{Failure, Index, Instant, NodeId};
 use ratoon_raft::{Condition, Input};
-use ratoon_replica::health::VIEW_IDLE_MS;
+use ratoon_replica::health::VIEW_IDLE;
 use ratoon_store::read;
 use slog::{error, info};
 
 use super::copies::ask;
 use super::{CallKind, Cause, Corruption, Host, ScrubAnswer, ScrubCall, listed, own_view};
 
-const POLL_MS: u64 = 250;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that a voter has to reach an index, and the pause between two votes.
-const VOTE_MS: u64 = 1_000;
+const VOTE_TIME: Duration = Duration::from_secs(1);
 /// A difference that no vote settles raises an alarm after this time, even if all responses agree.
-const SILENCE_MS_MAX: u64 = 10_000;
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How many recent values of the chain a vote compares, in order to name the first entry that
 /// differs.
 const HISTORY: u32 = 2_048;
@@ -83,7 +84,7 @@ impl Job for HealthReport {
         let is_doubted = host.doubt().is_some();
         host.live().note_failed_reads();
         let condition = health.condition();
-        let began_ms = host.elapsed_ms();
+        let began = host.instant();
         let report = Some((condition, is_doubted));
         if self.reported != report {
             self.reported = report;
@@ -93,18 +94,18 @@ impl Job for HealthReport {
         let saved = self.save(corruption);
         // The job waits here, because a new condition must end its pause immediately.
         let changed = health.until(|findings| findings.condition() != condition);
-        select(pin!(changed), host.sleep(POLL_MS)).await;
-        let passed_ms = host.elapsed_ms() - began_ms;
+        select(pin!(changed), host.sleep(POLL_INTERVAL)).await;
+        let passed = host.instant() - began;
         // Drop the views that no scrub or repair has used for a while.
-        health.lock().views.retain(|_, (_, idle_ms)| {
-            *idle_ms += passed_ms;
-            *idle_ms < VIEW_IDLE_MS
+        health.lock().views.retain(|_, (_, idle)| {
+            *idle += passed;
+            *idle < VIEW_IDLE
         });
-        saved.map(|()| JobStep::Idle { pause_ms: 0 })
+        saved.map(|()| JobStep::Idle { pause: Duration::ZERO })
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(1, 1)
+        Backoff::new(Duration::from_millis(1), Duration::from_millis(1))
     }
 }
 
@@ -114,8 +115,8 @@ pub struct ChainVote {
     host: Arc<dyn Host>,
     /// The voters that have differed from this node in votes without a majority.
     dissenters: BTreeSet<NodeId>,
-    /// Since when the marks of a peer have kept contradicting this node, by `Clock::elapsed_ms`.
-    contradicted_ms: Option<u64>,
+    /// Since when the marks of a peer have kept contradicting this node.
+    contradicted_at: Option<Instant>,
 }
 
 enum Vote {
@@ -135,7 +136,7 @@ enum Vote {
 impl Job for ChainVote {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let Some(index) = self.disputed_index() else {
-            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+            return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         };
         // A vote fails if this node's state is unreadable. A repair is then already in progress.
         if let Ok(vote) = self.vote(index).await
@@ -143,21 +144,21 @@ impl Job for ChainVote {
         {
             self.set_alarm(alarm);
         }
-        Ok(JobStep::Worked { pause_ms: VOTE_MS })
+        Ok(JobStep::Worked { pause: VOTE_TIME })
     }
 }
 
 impl ChainVote {
     pub fn new(host: Arc<dyn Host>) -> ChainVote {
-        ChainVote { host, dissenters: BTreeSet::new(), contradicted_ms: None }
+        ChainVote { host, dissenters: BTreeSet::new(), contradicted_at: None }
     }
 
     /// The index to vote on, if a vote is due.
     fn disputed_index(&mut self) -> Option<Index> {
         let mut findings = self.host.live().health().lock();
         let mismatch = findings.chain.mismatch.take();
-        let since_ms = self.contradicted_ms.unwrap_or(self.host.elapsed_ms());
-        self.contradicted_ms = mismatch.map(|_| since_ms);
+        let since = self.contradicted_at.unwrap_or(self.host.instant());
+        self.contradicted_at = mismatch.map(|_| since);
         let has_alarm = !findings.alarm.is_empty();
         if mismatch.is_none() && has_alarm {
             // Votes go on during an alarm, because only a vote can clear it.
@@ -173,7 +174,7 @@ impl ChainVote {
         let health = self.host.live().health();
         let voters = read::conf_state(&*own_view(host)?)?.voters;
         let call = ScrubCall { index, is_stale: false, kind: Some(CallKind::Chain(HISTORY)) };
-        let history = async |node| (node, ask(host, node, &call, VOTE_MS).await);
+        let history = async |node| (node, ask(host, node, &call, VOTE_TIME).await);
         let own = history(host.id()).await.1?.chain;
 
         let mut answers: FuturesUnordered<_> =
@@ -227,10 +228,10 @@ impl ChainVote {
     /// The new text of the alarm. An empty text clears the alarm, and None leaves it as it is.
     fn alarm_after(&self, vote: Vote, index: Index) -> Option<String> {
         let Vote::Open { difference, silent } = vote else { return Some(String::new()) };
-        let difference = match (difference, self.contradicted_ms) {
+        let difference = match (difference, self.contradicted_at) {
             (Some(difference), _) => difference,
             // The peer that differs sends its marks, but does not respond to the vote.
-            (None, Some(since_ms)) if self.host.elapsed_ms() >= since_ms + SILENCE_MS_MAX => {
+            (None, Some(since)) if self.host.instant() >= since + SILENCE_MAX => {
                 format!("it has applied an entry up to {index} differently than a peer")
             }
             (None, None) if self.dissenters.is_empty() => return Some(String::new()),

@@ -10,6 +10,7 @@
 //! | another file of the Raft log | the node copies the entries to a new log, and then restarts |
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_jobs::host::{Job, JobStep, LostFile};
@@ -19,7 +20,7 @@ use slog::error;
 
 use super::{Cause, Host};
 
-const CHECK_EVERY_MS: u64 = 2_000;
+const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 pub struct OwnFiles(pub Arc<dyn Host>);
 
@@ -29,7 +30,7 @@ impl Job for OwnFiles {
         let host = &self.0;
         let health = host.live().health();
         let mut needs_new_log = false;
-        let mut step = Ok(JobStep::Idle { pause_ms: CHECK_EVERY_MS });
+        let mut step = Ok(JobStep::Idle { pause: CHECK_EVERY });
         let generation = host.generation();
         for lost in host.disk().check_files() {
             match lost {

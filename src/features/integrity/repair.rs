@@ -22,6 +22,7 @@
 //! list.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_api::fault::{self, Point};
@@ -32,18 +33,20 @@ use ratoon_model::kv::{Batch, Family};
 use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowSum};
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StagedState;
-use ratoon_model::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
+use ratoon_model::types::{
+    Code, Command, Failure, Index, Instant, NodeId, REPAIR_COMPLETED, ScrubCommand,
+};
 use ratoon_raft::Input;
 use slog::{error, info, warn};
 
-use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS, Sums};
+use super::copies::{Copies, LONG_PATIENCE, SHORT_PATIENCE, Sums};
 use super::ranges::Sweep;
 use super::reconcile::Goal;
 use super::scrub::notify_outvoted;
 use super::{Cause, Host, own_view};
 
-const POLL_MS: u64 = 250;
-const INSTALL_POLL_MS: u64 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const INSTALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REPLACED: &str = "a snapshot has replaced the state";
 const EVENT_ATTEMPTS: usize = 3;
 
@@ -64,8 +67,8 @@ struct Running {
     obstacle: Option<RowRange>,
     /// The codes of the failures that have been committed as events. Each is committed only once.
     published: Vec<Code>,
-    /// The earliest time of the next attempt, by `Clock::elapsed_ms`.
-    next_attempt_ms: u64,
+    /// The earliest time of the next attempt.
+    next_attempt: Instant,
     /// Whether the last attempt failed because this node had compacted its Raft log meanwhile.
     has_outrun_log: bool,
     /// A node that ran another release during the dispute, with its version.
@@ -92,7 +95,7 @@ impl Job for Repair {
             if let Some(ended) = self.running.take() {
                 ended.publish(REPAIR_COMPLETED, REPLACED.to_owned()).await;
             }
-            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+            return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         };
 
         self.may_have_staged = true;
@@ -101,12 +104,12 @@ impl Job for Repair {
             none => none.insert(Running::start(host.clone(), corruption.reason).await),
         };
 
-        host.sleep(running.next_attempt_ms.saturating_sub(host.elapsed_ms())).await;
-        let began_ms = host.elapsed_ms();
+        host.sleep(running.next_attempt - host.instant()).await;
+        let began = host.instant();
         let reason = match running.attempt().await {
             Ok(reason) => reason,
             Err(failure) => {
-                running.handle_failure(&failure, began_ms).await;
+                running.handle_failure(&failure, began).await;
                 // Whatever the cause was, the supervisor must treat it as transient, and retry.
                 return Err(Failure { code: Code::Unavailable, ..failure });
             }
@@ -122,7 +125,7 @@ impl Job for Repair {
         if health.log_corruption().is_some() {
             host.restart();
         }
-        Ok(JobStep::Worked { pause_ms: 0 })
+        Ok(JobStep::Worked { pause: Duration::ZERO })
     }
 }
 
@@ -139,7 +142,7 @@ impl Running {
             wire_bytes: 0,
             obstacle: None,
             published: Vec::new(),
-            next_attempt_ms: 0,
+            next_attempt: Instant::ZERO,
             has_outrun_log: false,
             other_release: None,
         };
@@ -168,17 +171,17 @@ impl Running {
         Err(Failure::new(Code::Diverged, message))
     }
 
-    /// Cleans up after the attempt that began at `began_ms`, and reports its failure.
-    async fn handle_failure(&mut self, failure: &Failure, began_ms: u64) {
+    /// Cleans up after the attempt that `began` then, and reports its failure.
+    async fn handle_failure(&mut self, failure: &Failure, began: Instant) {
         let host = &self.host;
         let health = host.live().health();
         let has_written = health.lock().rebuilt_bytes > 0;
         let waits_for_others = matches!(failure.code, Code::Diverged | Code::Unavailable);
         if has_written && !waits_for_others {
             // A failing disk must not be filled over and over.
-            let now_ms = host.elapsed_ms();
-            let attempt_ms = now_ms - began_ms;
-            self.next_attempt_ms = now_ms + LONG_PATIENCE_MS + attempt_ms;
+            let now = host.instant();
+            let attempt_time = now - began;
+            self.next_attempt = now + LONG_PATIENCE + attempt_time;
         }
         // The other nodes are likely to be back soon, so an outage keeps the staged files. A
         // dispute may last, and a disk fault may lie in those very files.
@@ -211,7 +214,7 @@ impl Running {
             if self.host.propose(Command::from(event.clone())).await.is_ok() {
                 return;
             }
-            self.host.sleep(POLL_MS).await;
+            self.host.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -239,14 +242,14 @@ impl Running {
             Some(node) => Copies::open_trusted(host, node).await?,
             None => {
                 let refreshes = false;
-                Copies::open(host, host.nodes(), refreshes, SHORT_PATIENCE_MS).await?
+                Copies::open(host, host.nodes(), refreshes, SHORT_PATIENCE).await?
             }
         };
         copies.add_stale().await;
         if trusted.is_none() {
             self.require_one_release_in_dispute(&copies)?;
         }
-        copies.patience_ms = LONG_PATIENCE_MS;
+        copies.patience = LONG_PATIENCE;
 
         // The log is checked before and after the copying. If it fails now, copying would be
         // wasted.
@@ -282,7 +285,7 @@ impl Running {
         live.transfer().notes().repaired = Some((meta.clone(), staged.clone()));
         host.report(Input::RepairDurable(meta));
         while live.transfer().repaired().is_some() {
-            host.sleep(INSTALL_POLL_MS).await;
+            host.sleep(INSTALL_POLL_INTERVAL).await;
         }
         if live.generation() == generation {
             return Err(Failure::new(
@@ -301,7 +304,7 @@ impl Running {
             if sum.is_unreadable {
                 return Ok(Some(range.rest_after(sum.rest).unwrap_or(range)));
             }
-            self.host.sleep(0).await;
+            self.host.sleep(Duration::ZERO).await;
         }
         Ok(None)
     }
@@ -369,7 +372,7 @@ impl Running {
                 ));
             }
             // Let other tasks run.
-            self.host.sleep(0).await;
+            self.host.sleep(Duration::ZERO).await;
         }
         Ok(())
     }
@@ -379,19 +382,19 @@ impl Running {
     async fn await_log(&self, opened: &OpenedView) -> Result<(), Failure> {
         let log = || self.host.disk().log();
         let mut seen_last_index = None;
-        let mut deadline_ms = 0;
+        let mut deadline = Instant::ZERO;
         while log().term(opened.index) != Ok(Some(opened.term)) {
             let last_index = Some(log().last_index());
             if last_index != seen_last_index {
                 seen_last_index = last_index;
-                deadline_ms = self.host.elapsed_ms() + SHORT_PATIENCE_MS;
+                deadline = self.host.instant() + SHORT_PATIENCE;
             }
-            let has_stalled = self.host.elapsed_ms() > deadline_ms;
+            let has_stalled = self.host.instant() > deadline;
             if has_stalled || log().start().index > opened.index {
                 let message = format!("the log of this node lacks entry {}", opened.index);
                 return Err(Failure::new(Code::Unavailable, message));
             }
-            self.host.sleep(POLL_MS).await;
+            self.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

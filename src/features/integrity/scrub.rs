@@ -16,9 +16,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_files::{PackWalk, Packs};
 use ratoon_jobs::host::{Job, JobStep};
 use ratoon_model::kv::{Family, View};
@@ -28,36 +30,38 @@ use ratoon_model::proto::internal::v1::{
 };
 use ratoon_model::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
 use ratoon_model::row_range::after;
-use ratoon_model::types::{Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand};
+use ratoon_model::types::{
+    ClusterTime, Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand,
+};
 use ratoon_raft::Condition;
 use ratoon_store::read;
 use slog::{error, info, warn};
 
-use super::copies::{Copies, LONG_PATIENCE_MS, SHORT_PATIENCE_MS};
+use super::copies::{Copies, LONG_PATIENCE, SHORT_PATIENCE};
 use super::ranges::Sweep;
 use super::reconcile::Goal;
 use super::{CallKind, Host, own_view, state as stored};
 
-const POLL_MS: u64 = 500;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one step uses its views.
-const STEP_MS: u64 = 5_000;
+const STEP_TIME: Duration = Duration::from_secs(5);
 /// A read is followed by a pause this many times as long, so that a scrub takes 5% of the time of
 /// any disk.
-const PAUSE_FACTOR: u64 = 19;
+const PAUSE_FACTOR: u32 = 19;
 /// The longest pause after a read. A disk that has hung once must not stop the scrub for hours.
-const PAUSE_MS_MAX: u64 = 60_000;
+const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The next cycle begins this many times sooner after a missed node, a dispute or a snapshot.
 const REPEAT_DIVISOR: u64 = 7;
 /// The family number that stands for the packs in a position. A position is a column family and a
 /// key, and the packs count as one more family, after the real families.
 const PACKS: u32 = Family::ALL.len() as u32;
 
-/// Pauses after a read of `bytes` that took `work_ms`, to limit both the rate and the load on the disk.
-async fn pace(host: &Arc<dyn Host>, bytes: u64, work_ms: u64) {
-    let allotted_ms = bytes * 1000 / host.options().scrub.bytes_per_second;
-    let pause_for_rate_ms = allotted_ms.saturating_sub(work_ms);
-    let pause_for_disk_ms = PAUSE_FACTOR * work_ms;
-    host.sleep(pause_for_rate_ms.max(pause_for_disk_ms).min(PAUSE_MS_MAX)).await;
+/// Pauses after a read of `bytes` that took `work_time`, to limit both the rate and the load on the disk.
+async fn pace(host: &Arc<dyn Host>, bytes: u64, work_time: Duration) {
+    let allotted = Duration::from_millis(bytes * 1000 / host.options().scrub.bytes_per_second);
+    let pause_for_rate = allotted.saturating_sub(work_time);
+    let pause_for_disk = PAUSE_FACTOR * work_time;
+    host.sleep(pause_for_rate.max(pause_for_disk).min(PAUSE_MAX)).await;
 }
 
 /// The job that reads this node's own rows and packs after a crash or the install of a snapshot,
@@ -79,13 +83,13 @@ impl SelfCheck {
 impl Job for SelfCheck {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let live = self.host.live();
-        let pause_ms = 2 * POLL_MS;
+        let pause = 2 * POLL_INTERVAL;
         let generation = live.generation();
         let has_intact_state = || live.health().mark().is_some();
         let is_due = !live.health().is_checked() && has_intact_state();
         let is_first_step = std::mem::replace(&mut self.is_starting, false);
         if is_first_step || !is_due {
-            return Ok(JobStep::Idle { pause_ms });
+            return Ok(JobStep::Idle { pause });
         }
         let bytes = read_own(&self.host).await?;
         // If a snapshot has replaced the state meanwhile, the new state needs a check of its own.
@@ -93,7 +97,7 @@ impl Job for SelfCheck {
             info!(self.host.logger(), "has read all data of this node"; "bytes" => bytes);
             live.health().note_checked(true);
         }
-        Ok(JobStep::Worked { pause_ms })
+        Ok(JobStep::Worked { pause })
     }
 }
 
@@ -102,20 +106,20 @@ async fn read_own(host: &Arc<dyn Host>) -> Result<u64, Failure> {
     let mut sweep = Sweep::new();
     let mut total = 0;
     loop {
-        let began_ms = host.elapsed_ms();
+        let began = host.instant();
         let next = sweep.next(&*own_view(host)?, host.options().scrub.range_bytes)?;
         let Some((_, sum)) = next else { break };
         total += sum.bytes;
-        pace(host, sum.bytes, host.elapsed_ms() - began_ms).await;
+        pace(host, sum.bytes, host.instant() - began).await;
     }
     let mut walk = PackWalk::AtStart;
     while walk != PackWalk::Ended {
         let page = walk.next_page(&*own_view(host)?, host.options().files.packs.page)?;
         for (id, row) in page.into_iter().filter(|(_, row)| row.holders.contains(&host.id().0)) {
-            let began_ms = host.elapsed_ms();
+            let began = host.instant();
             Packs::new(host.clone()).verify(id).await?;
             total += row.bytes;
-            pace(host, row.bytes, host.elapsed_ms() - began_ms).await;
+            pace(host, row.bytes, host.instant() - began).await;
         }
     }
     Ok(total)
@@ -153,14 +157,14 @@ struct PackList {
 impl Job for Scrubber {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let Some(command) = self.next_command().await? else {
-            return Ok(JobStep::Idle { pause_ms: POLL_MS });
+            return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         };
         self.host.propose(Command::from(command)).await?;
-        Ok(JobStep::Worked { pause_ms: 0 })
+        Ok(JobStep::Worked { pause: Duration::ZERO })
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(POLL_MS, 4 * POLL_MS)
+        Backoff::new(POLL_INTERVAL, 4 * POLL_INTERVAL)
     }
 }
 
@@ -201,9 +205,9 @@ impl Scrubber {
             last_cycle.is_none_or(|cycle| cycle.is_conclusive() && cycle.unread_packs == 0);
         let has_unchecked_snapshots = !row.uncompared.is_empty();
         let divisor = if was_conclusive && !has_unchecked_snapshots { 1 } else { REPEAT_DIVISOR };
-        let every_ms = self.host.options().scrub.every_ms / divisor;
-        let is_enabled = every_ms != 0;
-        is_enabled && self.host.now().monotonic_ms >= row.cycle_ms + every_ms
+        let every = Duration::from_millis(milliseconds(self.host.options().scrub.every) / divisor);
+        let is_enabled = !every.is_zero();
+        is_enabled && self.host.now().monotonic >= ClusterTime::from_millis(row.cycle_ms) + every
     }
 
     /// Opens new views on all nodes, and continues a scrub with them.
@@ -216,7 +220,7 @@ impl Scrubber {
         let host = &self.host.clone();
         // At the beginning, the nodes empty their block caches, which would hide corruption.
         let is_beginning = position == ScrubPosition::default();
-        let mut copies = Copies::open(host, nodes, is_beginning, patience_ms(&scrub)).await?;
+        let mut copies = Copies::open(host, nodes, is_beginning, patience(&scrub)).await?;
         copies.add_stale().await;
         let position = match self.read_from(&copies, &mut scrub, position).await {
             // Corruption prevents this node from finding out what to read. It still leads, so no
@@ -236,7 +240,7 @@ impl Scrubber {
         Ok(ScrubProgress { scrub: Some(scrub), position })
     }
 
-    /// Compares ranges and then verifies packs, for about `STEP_MS`. Returns the position at which to
+    /// Compares ranges and then verifies packs, for about `STEP_TIME`. Returns the position at which to
     /// continue, or None if the scrub is complete.
     async fn read_from(
         &mut self,
@@ -245,7 +249,7 @@ impl Scrubber {
         mut position: ScrubPosition,
     ) -> Result<Option<ScrubPosition>, Failure> {
         let view = copies.own_view()?;
-        let ends_ms = self.host.elapsed_ms() + STEP_MS;
+        let deadline = self.host.instant() + STEP_TIME;
         let ranges = stored::ranges(&*view, &scrub.collection)?;
         let mut absent_after_first_read = None;
 
@@ -258,7 +262,7 @@ impl Scrubber {
 
             add_nodes(&mut scrub.corrupt_nodes, copies.tally().corrupt.iter().map(|node| node.0));
             let absent = absent_nodes(copies);
-            let work_ms = std::mem::take(&mut copies.tally().work_ms);
+            let work_time = std::mem::take(&mut copies.tally().work_time);
 
             let has_lost_a_node = match absent_after_first_read {
                 Some(absent_at_first) => absent.len() > absent_at_first,
@@ -276,10 +280,10 @@ impl Scrubber {
             add_nodes(&mut scrub.missed_nodes, missed);
 
             if !scrub.now {
-                pace(&self.host, scrub.bytes - bytes_before, work_ms).await;
+                pace(&self.host, scrub.bytes - bytes_before, work_time).await;
             }
             let Some(next) = next else { return Ok(None) };
-            if self.host.elapsed_ms() >= ends_ms || !self.is_in_charge() {
+            if self.host.instant() >= deadline || !self.is_in_charge() {
                 return Ok(Some(next));
             }
             position = next;
@@ -360,13 +364,13 @@ fn most_urgent(running: &[ScrubProgress]) -> Option<(Scrub, ScrubPosition)> {
 
 /// How long a failing call is retried. A paced scrub waits long enough for a node to restart. Once
 /// a scrub has missed a node, it hardly waits any more.
-fn patience_ms(scrub: &Scrub) -> u64 {
+fn patience(scrub: &Scrub) -> Duration {
     if !scrub.missed_nodes.is_empty() {
-        POLL_MS
+        POLL_INTERVAL
     } else if scrub.now {
-        SHORT_PATIENCE_MS
+        SHORT_PATIENCE
     } else {
-        LONG_PATIENCE_MS
+        LONG_PATIENCE
     }
 }
 

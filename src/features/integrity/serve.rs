@@ -18,6 +18,7 @@
 
 use std::sync::Arc;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_files::Packs;
 use ratoon_jobs::ranges::rows::sum_of;
 use ratoon_model::kv::StoreFault;
@@ -33,7 +34,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
     let ScrubCall { index, is_stale, kind } = call;
     let health = host.live().health();
     let bytes_max = host.options().scrub.range_bytes;
-    let began_ms = host.elapsed_ms();
+    let began = host.instant();
     let mut answer = ScrubAnswer::default();
     let view = || health.lock().view(index, is_stale);
 
@@ -85,7 +86,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
     Ok(ScrubAnswer {
         version: release.version.to_owned(),
         levels: Some(release.levels),
-        work_ms: host.elapsed_ms() - began_ms,
+        work_ms: milliseconds(host.instant() - began),
         is_corrupt: health.mark().is_none(),
         ..answer
     })

@@ -40,7 +40,10 @@ pub fn scrub_command(
                 if repair.event == REPAIR_COMPLETED {
                     status.completed_repairs += 1;
                 }
-                push(&mut status.repairs, Repair { unix_ms: tx.time().unix_ms, ..repair.clone() });
+                push(
+                    &mut status.repairs,
+                    Repair { unix_ms: tx.time().unix.as_millis(), ..repair.clone() },
+                );
             }
             is_new
         }
@@ -80,7 +83,7 @@ fn start_scrub(
         return Err(limit_reached("running scrubs", LISTED_MAX as u64).into());
     }
     let index = tx.index();
-    let started_unix_ms = tx.time().unix_ms;
+    let started_unix_ms = tx.time().unix.as_millis();
     let scrub = Some(Scrub { index, collection, now, started_unix_ms, ..Scrub::default() });
     row.running.push(ScrubProgress { scrub, position: Some(ScrubPosition::default()) });
     Ok(true)
@@ -105,10 +108,11 @@ fn advance_scrub(tx: &Transaction<'_>, row: &mut ScrubRow, progress: &ScrubProgr
         return false;
     }
     row.running.remove(at);
-    let scrub = Scrub { end_index: tx.index(), finished_unix_ms: tx.time().unix_ms, ..scrub };
+    let scrub =
+        Scrub { end_index: tx.index(), finished_unix_ms: tx.time().unix.as_millis(), ..scrub };
     if is_cycle_end {
         status.last_cycle = Some(scrub.clone());
-        row.cycle_ms = tx.time().monotonic_ms;
+        row.cycle_ms = tx.time().monotonic.as_millis();
         row.uncompared.retain(|_, index| *index > scrub.index || !scrub.is_conclusive());
     }
     push(&mut status.finished, scrub);
@@ -125,7 +129,7 @@ pub fn row(view: &dyn View) -> Result<ScrubRow, StateError> {
         return Ok(row);
     }
     let cluster = CLUSTER.read(view)?;
-    Ok(ScrubRow { cycle_ms: cluster.created_unix_ms, ..ScrubRow::default() })
+    Ok(ScrubRow { cycle_ms: cluster.created_at.as_millis(), ..ScrubRow::default() })
 }
 
 pub fn status(view: &dyn View) -> Result<ScrubStatus, StateError> {

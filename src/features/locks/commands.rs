@@ -1,5 +1,7 @@
 //! Commands on locks. `lib.rs` explains them.
 
+use std::time::Duration;
+
 use ratoon_model::proto::{DecodeError, collection_from, v1};
 use ratoon_model::types::{LockName, LockTtl, Permission};
 use ratoon_store::transaction::audit::{Audit, shortened};
@@ -18,7 +20,7 @@ pub fn acquire_lock(request: v1::AcquireLockRequest) -> Planned<v1::AcquireLockR
         }));
     }
 
-    let ttl = LockTtl::from_ms(request.ttl_ms)?;
+    let ttl = LockTtl::new(Duration::from_millis(request.ttl_ms))?;
     let holder = request.holder;
     if holder.len() > HOLDER_BYTES_MAX || holder.contains(char::is_control) {
         let problem =

@@ -1,5 +1,7 @@
 //! Ends locks with their deadline, client, collection or namespace, and lets them guard writes.
 
+use std::time::Duration;
+
 use ratoon_model::kv::View;
 use ratoon_model::types::{CollectionName, CommitTime, Write};
 use ratoon_store::StateError;
@@ -8,7 +10,7 @@ use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::hooks::{Event, Feature};
 
 use super::{
-    await_former_holders, is_valid_guard, longest_lock_ms, remove_lock, remove_locks_in,
+    await_former_holders, is_valid_guard, longest_lock, remove_lock, remove_locks_in,
     remove_locks_of, succeed_locks,
 };
 use crate::tables::{LOCKS, name_of};
@@ -28,8 +30,8 @@ impl Feature for Hooks {
             Event::ClientEvicted(client) => remove_locks_of(tx, client),
             Event::NameEnded(collection) => remove_locks_in(tx, &collection.into()),
             Event::NamespaceDropped(namespace, _) => remove_locks_in(tx, &namespace.into()),
-            Event::HeldAtSource { collection, left_ms } => {
-                await_former_holders(tx, collection.clone(), left_ms)
+            Event::HeldAtSource { collection, left } => {
+                await_former_holders(tx, collection.clone(), left)
             }
             Event::Promoted { scope, last_fence } => {
                 succeed_locks(tx, LOCKS.in_scope(scope), last_fence)
@@ -44,12 +46,12 @@ impl Feature for Hooks {
         is_valid_guard(tx, write)
     }
 
-    fn held_for_ms(
+    fn held_for(
         &self,
         view: &dyn View,
         collection: &CollectionName,
         now: CommitTime,
-    ) -> Result<Option<u64>, StateError> {
-        longest_lock_ms(view, collection, now)
+    ) -> Result<Option<Duration>, StateError> {
+        longest_lock(view, collection, now)
     }
 }

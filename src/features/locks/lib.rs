@@ -22,11 +22,14 @@ pub mod tables;
 
 pub use list::list_locks;
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{LOCK_TTL_MS_MAX, LOCKS_OF_CLIENT_MAX};
+use ratoon_model::limits::{LOCK_TTL_MAX, LOCKS_OF_CLIENT_MAX};
 use ratoon_model::types::{
     Action, Code, CollectionName, CommitTime, Condition, Failure, LockName, LockTtl, Name,
-    RunningTime, Scope, ShownDuration, Write,
+    RunningTime, Scope, ShownDuration, UnixTime, Write,
 };
 use ratoon_store::deadlines::{self, deadline_of};
 use ratoon_store::error::{RequestError, StateError};
@@ -55,18 +58,18 @@ pub fn held_until(
 }
 
 /// The time until all locks of a collection are free, unless they are renewed.
-pub fn longest_lock_ms(
+pub fn longest_lock(
     view: &dyn View,
     collection: &CollectionName,
     now: CommitTime,
-) -> Result<Option<u64>, StateError> {
-    let mut longest_ms = None;
+) -> Result<Option<Duration>, StateError> {
+    let mut longest = None;
     for row in LOCKS.with_prefix(collection).rows(view) {
         let name = name_of(row?.0);
-        let left_ms = held_until(view, &name, now)?.map(|end| left_ms(end, now));
-        longest_ms = longest_ms.max(left_ms);
+        let left = held_until(view, &name, now)?.map(|end| left(end, now));
+        longest = longest.max(left);
     }
-    Ok(longest_ms)
+    Ok(longest)
 }
 
 pub fn acquire_lock(
@@ -96,7 +99,13 @@ pub fn acquire_lock(
 
     let fence = tx.index().max(tx.state.counters.last_fence + 1);
     tx.state.counters.last_fence = fence;
-    let lock = Lock { fence, reserved_ms: ttl.reserved_ms(), client, holder, acquired_unix_ms: 0 };
+    let lock = Lock {
+        fence,
+        reserved_ms: milliseconds(ttl.reserved_for()),
+        client,
+        holder,
+        acquired_at: UnixTime::ZERO,
+    };
     put_lock(tx, name, lock)?;
     Ok(fence)
 }
@@ -108,7 +117,11 @@ pub fn renew_lock(
 ) -> Result<(), RequestError> {
     require_lockable(tx, name)?;
     let lock = require_holder(tx, name, fence)?;
-    deadlines::set_deadline(tx, LOCKS.expiring(&key_of(name)), Some(lock.reserved_ms))?;
+    deadlines::set_deadline(
+        tx,
+        LOCKS.expiring(&key_of(name)),
+        Some(Duration::from_millis(lock.reserved_ms)),
+    )?;
     Ok(())
 }
 
@@ -177,11 +190,11 @@ pub fn succeed_locks(
 pub fn await_former_holders(
     tx: &mut Transaction<'_>,
     collection: CollectionName,
-    left_ms: u64,
+    left: Duration,
 ) -> Result<(), StateError> {
-    let longest = LockTtl::from_ms(LOCK_TTL_MS_MAX).expect("the limit is a valid TTL");
-    let left_ms = left_ms.min(longest.reserved_ms());
-    let lock = Lock { fence: REVOKED, reserved_ms: left_ms, ..Lock::default() };
+    let longest = LockTtl::new(LOCK_TTL_MAX).expect("the limit is a valid TTL");
+    let left = left.min(longest.reserved_for());
+    let lock = Lock { fence: REVOKED, reserved_ms: milliseconds(left), ..Lock::default() };
     put_lock(tx, &LockName::all_of(collection), lock)
 }
 
@@ -195,9 +208,13 @@ pub fn is_valid_guard(tx: &Transaction<'_>, write: &Write) -> Result<bool, State
 }
 
 fn put_lock(tx: &mut Transaction<'_>, name: &LockName, lock: Lock) -> Result<(), StateError> {
-    let lock = Lock { acquired_unix_ms: tx.time().unix_ms, ..lock };
+    let lock = Lock { acquired_at: tx.time().unix, ..lock };
     LOCKS.put(tx, &key_of(name), &lock);
-    deadlines::set_deadline(tx, LOCKS.expiring(&key_of(name)), Some(lock.reserved_ms))
+    deadlines::set_deadline(
+        tx,
+        LOCKS.expiring(&key_of(name)),
+        Some(Duration::from_millis(lock.reserved_ms)),
+    )
 }
 
 /// Adds to the number of a client's locks, and returns it. The locks of nodes are not counted.
@@ -253,14 +270,14 @@ fn require_no_former_holders(
     let all = LockName::all_of(collection.clone());
     let Some(end) = held_until(tx, &all, tx.time())? else { return Ok(()) };
 
-    let left = ShownDuration(left_ms(end, tx.time()));
+    let left = ShownDuration(left(end, tx.time()));
     let message = format!("locks of {collection} are held at its former source for {left}");
     let hint = format!("wait, or stop their holders and run `ratoon lock break {collection}`");
     Err(Failure::new(Code::ConditionFailed, message).hint(hint).into())
 }
 
-fn left_ms(end: RunningTime, now: CommitTime) -> u64 {
-    end.unix_at(now).saturating_sub(now.unix_ms)
+fn left(end: RunningTime, now: CommitTime) -> Duration {
+    end.unix_at(now) - now.unix
 }
 
 fn shown(name: &LockName) -> String {

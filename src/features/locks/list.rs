@@ -34,8 +34,8 @@ pub fn list_locks(
             client: lock.client,
             holder: lock.holder,
             fence: lock.fence,
-            acquired_unix_ms: lock.acquired_unix_ms,
-            expires_unix_ms: end.unix_at(now),
+            acquired_unix_ms: lock.acquired_at.as_millis(),
+            expires_unix_ms: end.unix_at(now).as_millis(),
         });
         if page.locks.len() == PAGE_LOCKS_MAX {
             page.cursor = LOCKS.encode_key(&key_of(&name)).into();

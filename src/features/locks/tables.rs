@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use ratoon_model::types::{CollectionName, LockName, Name, Risk};
+use ratoon_model::types::{CollectionName, LockName, Name, Risk, UnixTime};
 use ratoon_store::stored::Charge;
 use ratoon_store::table::{AnyTable, Charges, Fate, Table};
 
@@ -27,7 +27,7 @@ pub struct Lock {
     pub client: String,
     /// What the holder has said about itself.
     pub holder: String,
-    pub acquired_unix_ms: u64,
+    pub acquired_at: UnixTime,
 }
 
 /// The number of a client's locks; the name of the client is the key.

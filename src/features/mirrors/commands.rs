@@ -4,7 +4,8 @@
 //! refused if there was a later change.
 
 use prost::Message;
-use ratoon_api::limits::{KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_api::limits::{KIB, REPLICATION_HEARTBEAT};
+use ratoon_api::parse::milliseconds;
 use ratoon_model::limits::{EPOCHS_MAX, NODES_MAX};
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::{
@@ -18,7 +19,7 @@ use ratoon_store::transaction::plan::{Planned, Rules};
 use super::state::{self, PushTarget, failover, pushes, start, upload};
 
 /// The lowest maximum lag: several heartbeats.
-const LAG_MS_MIN: u64 = 5 * REPLICATION_HEARTBEAT_MS;
+const LAG_MS_MIN: u64 = 5 * milliseconds(REPLICATION_HEARTBEAT);
 const REMOTE_BYTES_MAX: usize = 16 * KIB;
 /// The lowest rate limit of a replication, bytes per second.
 const REPLICATION_RATE_MIN: u64 = KIB as u64;

@@ -1,11 +1,13 @@
 //! The health conditions of mirrors and copies.
 
+use std::time::Duration;
+
 use ratoon_jobs::conditions::{Finding, HealthRules, Observation, seconds};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::ConditionCode as Code;
 use ratoon_store::StateError;
-use ratoon_watches::MIRROR_LAG_MS_MAX;
+use ratoon_watches::MIRROR_LAG_MAX;
 
 use super::state::{list_pushes, list_replications};
 
@@ -40,7 +42,7 @@ fn replication(replication: &v1::Replication) -> Option<Finding> {
     let found = |code, rest: String| {
         Finding::new(code, &replication.scope, format!("the {kind} {} {rest}", replication.scope))
     };
-    let lag_ms = replication.lag_ms.unwrap_or(0);
+    let lag = Duration::from_millis(replication.lag_ms.unwrap_or(0));
 
     Some(match replication.state() {
         ReplicationState::Diverged => {
@@ -59,19 +61,17 @@ fn replication(replication: &v1::Replication) -> Option<Finding> {
             if replication.remote.is_empty() && !replication.is_mirror =>
         {
             let rest = "is disconnected: its push or restore has stopped, and it refuses writes";
-            found(Code::MirrorDisconnected, rest.to_owned()).aged(lag_ms)
+            found(Code::MirrorDisconnected, rest.to_owned()).aged(lag)
         }
         ReplicationState::Disconnected => {
-            found(Code::MirrorDisconnected, format!("is disconnected: {failure}")).aged(lag_ms)
+            found(Code::MirrorDisconnected, format!("is disconnected: {failure}")).aged(lag)
         }
         ReplicationState::Bootstrapping if replication.is_mirror => {
             found(Code::MirrorEmpty, "has no content of its source yet".to_owned())
         }
-        ReplicationState::CatchingUp | ReplicationState::Following
-            if lag_ms > MIRROR_LAG_MS_MAX =>
-        {
-            found(Code::MirrorLagging, format!("is {} behind its source", seconds(lag_ms)))
-                .aged(lag_ms - MIRROR_LAG_MS_MAX)
+        ReplicationState::CatchingUp | ReplicationState::Following if lag > MIRROR_LAG_MAX => {
+            found(Code::MirrorLagging, format!("is {} behind its source", seconds(lag)))
+                .aged(lag - MIRROR_LAG_MAX)
         }
         ReplicationState::Promoted if replication.fencing => {
             let message = format!(

@@ -9,6 +9,7 @@
 //! which are pieces of files.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,11 +18,11 @@ use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use ratoon_files::{Chunk, ChunkRef, ChunkSink, ChunkSource, Meter, Packs, Upload, User};
 use ratoon_jobs::host::{Host, PackedPages, PageStream, Priority, Remote, TransferOptions};
-use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::limits::REPLICATION_HEARTBEAT;
 use ratoon_model::proto::{decode_bounded, v1};
 use ratoon_model::types::{
-    Code, Command, Consistency, Failure, Index, Name, RegisteredClient, ReplicationAction, Request,
-    Scope,
+    Code, Command, Consistency, Failure, Index, Instant, Name, RegisteredClient, ReplicationAction,
+    Request, Scope,
 };
 
 use super::pages::chunks_of_pages;
@@ -32,7 +33,7 @@ use super::{
 };
 
 /// How often an idle source polls for changes until its heartbeat is due.
-const POLL_MS: u64 = REPLICATION_HEARTBEAT_MS / 4;
+const POLL_INTERVAL: Duration = REPLICATION_HEARTBEAT.checked_div(4).expect("not zero");
 /// How many batches of chunks an upload sends at the same time.
 const CONCURRENT_UPLOADS: usize = 2;
 
@@ -116,29 +117,29 @@ impl Direct {
 struct Answer {
     packed_pages: Bytes,
     /// How long the source has waited for a change before it answered.
-    waited_ms: u64,
+    waited: Duration,
 }
 
 /// Runs on the source cluster. If nothing has changed, it waits for a change until a heartbeat is
 /// due.
 async fn answer(host: Arc<dyn Host>, mut request: PageRequest) -> Result<Answer, Failure> {
-    let began_ms = host.elapsed_ms();
+    let began = host.instant();
     prepare_pages(&host, &administrator(), &mut request).await?;
     let mut consistency = Consistency::Stale { min_index: 0 };
-    let mut waited_ms = 0;
+    let mut waited = Duration::ZERO;
     loop {
         let pages = read_pages(&host.view(consistency).await?, &request)?;
-        if waited_ms >= REPLICATION_HEARTBEAT_MS || !state::is_idle(&request, &pages) {
+        if waited >= REPLICATION_HEARTBEAT || !state::is_idle(&request, &pages) {
             let namespace = request.scope.parse::<Scope>()?.namespace;
             let user = User { namespace, client: Some(administrator().into()) };
             // The receiver asks for the content of these files next, so it must be allowed to read
             // it.
             Packs::new(host).share(&user, &chunks_of_pages(&pages)?).await?;
-            return Ok(Answer { packed_pages: pack(&pages)?, waited_ms });
+            return Ok(Answer { packed_pages: pack(&pages)?, waited });
         }
-        host.sleep(POLL_MS).await;
+        host.sleep(POLL_INTERVAL).await;
         consistency = Consistency::Linearizable;
-        waited_ms = host.elapsed_ms() - began_ms;
+        waited = host.instant() - began;
     }
 }
 
@@ -222,10 +223,10 @@ impl Remote for Direct {
 impl PageStream for Direct {
     async fn read(&mut self, call: v1::ReadPagesRequest) -> Result<PackedPages, Failure> {
         let request = decode_bounded("request", call.request)?;
-        let began_ms = self.own.elapsed_ms();
-        let Answer { packed_pages, waited_ms } = self.call(|host| answer(host, request)).await?;
-        let age_ms = (self.own.elapsed_ms() - began_ms).saturating_sub(waited_ms);
-        Ok(PackedPages { bytes: packed_pages, age_ms })
+        let began = self.own.instant();
+        let Answer { packed_pages, waited } = self.call(|host| answer(host, request)).await?;
+        let age = (self.own.instant() - began).saturating_sub(waited);
+        Ok(PackedPages { bytes: packed_pages, age })
     }
 
     fn close(&mut self) {}
@@ -266,7 +267,7 @@ impl ChunkSink for DirectChunks {
         })
     }
 
-    fn now_ms(&self) -> u64 {
-        self.remote.own.elapsed_ms()
+    fn elapsed(&self) -> Duration {
+        self.remote.own.instant() - Instant::ZERO
     }
 }

@@ -17,6 +17,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
@@ -25,10 +26,10 @@ use prost::Message;
 use ratoon_api::backoff::Backoff;
 use ratoon_files::{ChunkSource, LocalChunks, Meter, Progress, User};
 use ratoon_jobs::host::{Host, Job, JobStep, PageStream, Priority, Remote, Task, TransferOptions};
-use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::limits::REPLICATION_HEARTBEAT;
 use ratoon_model::proto::internal::v1::ReplicationProgress;
 use ratoon_model::proto::v1;
-use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Scope};
+use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Instant, Scope};
 
 use super::connection::{Connection, as_job_failure, from_remote};
 use super::pacer::{ReplicationPacer, Setback, is_interruption};
@@ -36,7 +37,7 @@ use super::pages::Arrived;
 use super::receiver::{apply_pages, record_failure, replication_request};
 use super::reports::with_reports;
 use super::state::messages::PageRequest;
-use super::{BACKOFF, BACKOFF_MS_MIN, state};
+use super::{BACKOFF, BACKOFF_MIN, state};
 
 /// The consistency for reading the replication's row: from the state of this node, without asking
 /// other nodes.
@@ -83,7 +84,7 @@ enum Stage {
 impl Job for Fetch {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         if !self.host.leads() {
-            return Ok(JobStep::Idle { pause_ms: REPLICATION_HEARTBEAT_MS });
+            return Ok(JobStep::Idle { pause: REPLICATION_HEARTBEAT });
         }
 
         let (replication, mut request) =
@@ -92,13 +93,13 @@ impl Job for Fetch {
                 // The replication has finished, and the supervisor stops this job soon. Until then the
                 // job stays idle, so that a new fetch can reuse its connection.
                 Ok((_, None)) | Err(Failure { code: Code::ReplicationNotFound, .. }) => {
-                    return Ok(JobStep::Idle { pause_ms: REPLICATION_HEARTBEAT_MS });
+                    return Ok(JobStep::Idle { pause: REPLICATION_HEARTBEAT });
                 }
                 Err(failure) => return Err(failure),
             };
 
         self.pacer.size(&mut request, replication.rate);
-        let began_ms = self.host.elapsed_ms();
+        let began = self.host.instant();
         let replication_index = request.step;
         let crossed_bytes_before = self.meter.crossed_bytes();
 
@@ -113,16 +114,14 @@ impl Job for Fetch {
         };
 
         match received {
-            Some(Ok(arrived)) => {
-                self.apply(&replication, replication_index, arrived, began_ms).await
-            }
+            Some(Ok(arrived)) => self.apply(&replication, replication_index, arrived, began).await,
             Some(Err(failure)) => {
                 self.handle_receive_failure(replication_index, &failure, crossed_bytes_before).await
             }
             // The replication has changed, so the answer would be refused.
             None => {
                 self.kept_exchange = None;
-                Ok(JobStep::Worked { pause_ms: 0 })
+                Ok(JobStep::Worked { pause: Duration::ZERO })
             }
         }
     }
@@ -224,7 +223,7 @@ impl Fetch {
         self.host.spawn(Priority::Normal, async move {
             let mut stream = stream.lock().await;
             let packed = stream.read(call).await.map_err(from_remote(&remote_name))?;
-            Arrived::unpack(packed, host.elapsed_ms()).inspect_err(|_| stream.close())
+            Arrived::unpack(packed, host.instant()).inspect_err(|_| stream.close())
         })
     }
 
@@ -269,13 +268,13 @@ impl Fetch {
         replication: &v1::Replication,
         mut replication_index: Index,
         arrived: Arrived,
-        began_ms: u64,
+        began: Instant,
     ) -> Result<JobStep, Failure> {
         let wire_bytes = arrived.wire_bytes;
         // An answer that was sent ahead has waited in buffers, so its transfer time says nothing
         // about the connection.
-        let arrived_ms = self.host.elapsed_ms();
-        let transfer_ms = arrived.transfer_ms.min(arrived_ms - began_ms);
+        let arrived_at = self.host.instant();
+        let transfer_time = arrived.transfer_time.min(arrived_at - began);
         if let Err(failure) =
             apply_pages(&self.host, None, &self.scope, &mut replication_index, arrived).await
         {
@@ -283,10 +282,10 @@ impl Fetch {
             return self.fail(replication_index, &failure).await;
         }
         self.note_own_entry(replication_index);
-        let round_ms = self.host.elapsed_ms() - began_ms;
-        let slowest_ms = transfer_ms.max(self.host.elapsed_ms() - arrived_ms);
-        let pause_ms = self.pacer.answered(wire_bytes, slowest_ms, round_ms, replication.rate);
-        Ok(JobStep::Worked { pause_ms })
+        let round_time = self.host.instant() - began;
+        let slowest = transfer_time.max(self.host.instant() - arrived_at);
+        let pause = self.pacer.answered(wire_bytes, slowest, round_time, replication.rate);
+        Ok(JobStep::Worked { pause })
     }
 
     async fn handle_receive_failure(
@@ -303,7 +302,7 @@ impl Fetch {
         let has_advanced = state::is_disconnection(failure.code)
             && self.meter.crossed_bytes() > crossed_bytes_before;
         match self.fail(replication_index, failure).await {
-            Err(_) if has_advanced => Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN }),
+            Err(_) if has_advanced => Ok(JobStep::Worked { pause: BACKOFF_MIN }),
             result => result,
         }
     }
@@ -317,7 +316,7 @@ impl Fetch {
         failure: &Failure,
     ) -> Result<JobStep, Failure> {
         let failure = match self.pacer.failed(failure) {
-            Setback::Repeat { pause_ms } => return Ok(JobStep::Worked { pause_ms }),
+            Setback::Repeat { pause } => return Ok(JobStep::Worked { pause }),
             Setback::Failed(failure) => failure,
         };
         // Progress during this round may have cleared the failure that the replication had before

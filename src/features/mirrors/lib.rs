@@ -43,7 +43,9 @@ pub use sender::{PushedMirror, SinglePush};
 pub use serve::{prepare_pages, read_pages};
 pub use state::*;
 
+use std::time::Duration;
+
 use ratoon_api::backoff::Backoff;
 
-const BACKOFF_MS_MIN: u64 = 100;
-const BACKOFF: Backoff = Backoff::new(BACKOFF_MS_MIN, 5_000);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(BACKOFF_MIN, Duration::from_secs(5));

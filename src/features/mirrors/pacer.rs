@@ -14,6 +14,8 @@
 //! Pages shrink to an eighth when the receiver refuses one as too large, and grow by a quarter with
 //! each answer.
 
+use std::time::Duration;
+
 use ratoon_model::limits::{ANSWERS_AHEAD_MAX, KIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
 use ratoon_model::types::{Code, Failure, Retry};
 
@@ -29,7 +31,7 @@ const PAGE_BYTES_MIN: usize = KIB;
 const HEARTBEAT_BYTES_MAX: u64 = KIB as u64 / 2;
 /// The minimum time between the starts of two rounds, so that a mirror receives its changes in
 /// batches.
-const ROUND_MS_MIN: u64 = 20;
+const ROUND_MIN: Duration = Duration::from_millis(20);
 /// The maximum number of characters that are stored of a remote's error message.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 
@@ -44,7 +46,7 @@ pub struct ReplicationPacer {
 #[derive(PartialEq, Debug)]
 pub enum Setback {
     /// Nothing is wrong with the replication. A retry is likely to succeed.
-    Repeat { pause_ms: u64 },
+    Repeat { pause: Duration },
     /// The failure as the replication's row records it.
     Failed(Failure),
 }
@@ -79,20 +81,24 @@ impl ReplicationPacer {
         if self.total_bytes == PAGES_BYTES_MAX { ANSWERS_AHEAD_MAX } else { 0 }
     }
 
-    /// Adapts the sizes after an answer that took `transfer_ms` to send or to commit, in a round of
-    /// `round_ms`. Returns the pause in ms that keeps the replication within `rate` (bytes per
+    /// Adapts the sizes after an answer that took `transfer_time` to send or to commit, in a round of
+    /// `round_time`. Returns the pause that keeps the replication within `rate` (bytes per
     /// second; 0: no limit).
-    pub fn answered(&mut self, wire_bytes: u64, transfer_ms: u64, round_ms: u64, rate: u64) -> u64 {
-        self.total_bytes = match transfer_ms {
-            0..1_000 if wire_bytes > HEARTBEAT_BYTES_MAX => {
-                PAGES_BYTES_MAX.min(self.total_bytes * 2)
-            }
-            0..3_000 => self.total_bytes,
+    pub fn answered(
+        &mut self,
+        wire_bytes: u64,
+        transfer_time: Duration,
+        round_time: Duration,
+        rate: u64,
+    ) -> Duration {
+        self.total_bytes = match transfer_time.as_secs() {
+            0 if wire_bytes > HEARTBEAT_BYTES_MAX => PAGES_BYTES_MAX.min(self.total_bytes * 2),
+            0..3 => self.total_bytes,
             _ => TOTAL_BYTES_MIN.max(self.total_bytes / 2),
         };
         self.page_bytes = PAGE_BYTES_MAX.min(self.page_bytes + self.page_bytes / 4);
-        let ms_at_rate = (wire_bytes * 1000).checked_div(rate).unwrap_or(0);
-        ms_at_rate.max(ROUND_MS_MIN).saturating_sub(round_ms)
+        let at_rate = Duration::from_millis((wire_bytes * 1000).checked_div(rate).unwrap_or(0));
+        at_rate.max(ROUND_MIN).saturating_sub(round_time)
     }
 
     /// Decides whether a failed round is simply retried.
@@ -100,10 +106,10 @@ impl ReplicationPacer {
         match failure.code {
             Code::BatchTooLarge if self.page_bytes > PAGE_BYTES_MIN => {
                 self.page_bytes = PAGE_BYTES_MIN.max(self.page_bytes / 8);
-                Setback::Repeat { pause_ms: 0 }
+                Setback::Repeat { pause: Duration::ZERO }
             }
             // The replication has changed since the request.
-            Code::ConditionFailed => Setback::Repeat { pause_ms: ROUND_MS_MIN },
+            Code::ConditionFailed => Setback::Repeat { pause: ROUND_MIN },
             // The source has replaced a file since it sent the page.
             Code::ChunkMissing => {
                 Setback::Failed(Failure::new(Code::Unavailable, storable_text(&failure.message)))
@@ -143,10 +149,14 @@ mod tests {
         let mut pacer = ReplicationPacer::default();
         assert_eq!(sizes(&pacer, 20_000), (20_000, 20_000));
         for _ in 0..10 {
-            pacer.answered(1, 4_000, 4_000, 0);
+            pacer.answered(1, Duration::from_secs(4), Duration::from_secs(4), 0);
         }
         assert_eq!(sizes(&pacer, 0), (TOTAL_BYTES_MIN, TOTAL_BYTES_MIN));
-        assert_eq!(pacer.answered(30_000, 100, 500, 20_000), 1_000, "the rest of 1.5 s");
+        assert_eq!(
+            pacer.answered(30_000, Duration::from_millis(100), Duration::from_millis(500), 20_000),
+            Duration::from_secs(1),
+            "the rest of 1.5 s"
+        );
     }
 
     #[test]
@@ -166,9 +176,10 @@ mod tests {
     #[test]
     fn only_a_fast_connection_gets_answers_ahead() {
         for (transfer_ms, answers_ahead) in [(100, ANSWERS_AHEAD_MAX), (2_000, 0)] {
+            let transfer_time = Duration::from_millis(transfer_ms);
             let mut pacer = ReplicationPacer::default();
             for _ in 0..10 {
-                pacer.answered(TOTAL_BYTES_FIRST as u64, transfer_ms, transfer_ms, 0);
+                pacer.answered(TOTAL_BYTES_FIRST as u64, transfer_time, transfer_time, 0);
             }
             assert_eq!(pacer.answers_ahead(), answers_ahead);
         }

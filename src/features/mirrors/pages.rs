@@ -2,13 +2,15 @@
 //!
 //! All pages of one answer are encoded together, and compressed as one zstd frame with a checksum.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 use ratoon_files::{ChunkRef, FILE_TYPE, chunks_of};
 use ratoon_jobs::host::PackedPages;
 use ratoon_model::limits::REQUEST_BYTES_MAX;
 use ratoon_model::proto::decode_bounded;
-use ratoon_model::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure, Instant};
 
 use super::state::messages::{Page, Pages};
 
@@ -30,13 +32,13 @@ pub(super) struct Arrived {
     /// The compressed size.
     pub wire_bytes: u64,
     /// An upper bound of the time between the source's read of the pages and their arrival.
-    pub transfer_ms: u64,
-    /// The time of arrival, by `Clock::elapsed_ms`.
-    pub arrived_ms: u64,
+    pub transfer_time: Duration,
+    /// The time of arrival.
+    pub arrived_at: Instant,
 }
 
 impl Arrived {
-    pub fn unpack(packed: PackedPages, now_ms: u64) -> Result<Arrived, Failure> {
+    pub fn unpack(packed: PackedPages, now: Instant) -> Result<Arrived, Failure> {
         let corrupt = |error| {
             let message = format!("the pages of the other cluster are corrupt: {error}");
             Failure::new(Code::Unavailable, message).hint("send them again")
@@ -48,8 +50,8 @@ impl Arrived {
         Ok(Arrived {
             pages: decode_bounded::<Pages>("list of pages", bytes.into())?.pages,
             wire_bytes: packed.bytes.len() as u64,
-            transfer_ms: packed.age_ms,
-            arrived_ms: now_ms,
+            transfer_time: packed.age,
+            arrived_at: now,
         })
     }
 
@@ -86,8 +88,8 @@ mod tests {
     use super::*;
 
     fn unpack(bytes: impl Into<Bytes>) -> Result<Vec<Bytes>, Failure> {
-        let packed = PackedPages { bytes: bytes.into(), age_ms: 0 };
-        Arrived::unpack(packed, 0).map(|arrived| arrived.pages)
+        let packed = PackedPages { bytes: bytes.into(), age: Duration::ZERO };
+        Arrived::unpack(packed, Instant::ZERO).map(|arrived| arrived.pages)
     }
 
     #[test]

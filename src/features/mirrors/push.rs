@@ -20,29 +20,31 @@
 //! call it `step`. The receiver accepts an answer only at the replication index of its request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_files::{ChunkRef, ChunkSource, Meter, Progress, content_bytes};
 use ratoon_jobs::host::{Clock, Job, JobStep, Remote, TransferOptions};
-use ratoon_model::limits::REPLICATION_HEARTBEAT_MS;
+use ratoon_model::limits::REPLICATION_HEARTBEAT;
 use ratoon_model::proto::{decode_bounded, failure_from_proto, failure_to_proto, v1};
-use ratoon_model::types::{Code, Failure, Index, Retry, Revision, Scope};
+use ratoon_model::types::{Code, Failure, Index, Instant, Retry, Revision, Scope};
 
 use super::connection::as_job_failure;
 use super::pacer::{ReplicationPacer, Setback, is_interruption, storable, storable_text};
 use super::pages::{chunks_of_pages, pack};
 use super::reports::with_reports;
 use super::state::messages::{Page, PageRequest};
-use super::{BACKOFF, BACKOFF_MS_MIN, state};
+use super::{BACKOFF, BACKOFF_MIN, state};
 
 /// How often the source of a mirror polls for changes until its heartbeat is due.
-const POLL_MS: u64 = REPLICATION_HEARTBEAT_MS / 4;
+const POLL_INTERVAL: Duration = REPLICATION_HEARTBEAT.checked_div(4).expect("not zero");
 /// The pause of a mirror after a refusal. The usual backoff does not help here: it would never
 /// grow, because the polls in between succeed.
-const REFUSED_MS: u64 = 5_000;
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 const LOST_FILE_HINT: &str = "at the source, upload the file again or run `ratoon backup repair`; to \
                               skip the lost files, run the same `ratoon mirror create` with --accept-loss";
 
@@ -81,7 +83,7 @@ pub struct Push<S> {
     status: Arc<Mutex<PushStatus>>,
     next: Next,
     /// When the last request arrived.
-    asked_ms: u64,
+    asked_at: Instant,
     /// The name of the *slot* that makes the sender retain its changes for this receiver. It comes
     /// from the first request; later requests cannot make the sender use another slot.
     slot: Option<String>,
@@ -95,7 +97,7 @@ pub(super) struct PushStatus {
     /// The status of the receiver's replication when it last received something, and the time of
     /// that. A poll does not count, because it also succeeds while all pages are refused.
     pub replication: Option<v1::Replication>,
-    pub contact_ms: u64,
+    pub contact_at: Instant,
     /// The last failure since the last delivered answer.
     pub failure: Option<Failure>,
     /// The sender's index whose content the receiver has published.
@@ -139,16 +141,16 @@ impl<S: PushSource> Job for Push<S> {
         let has_advanced = state::is_disconnection(failure.code)
             && self.meter.crossed_bytes() > crossed_bytes_before;
         match self.pacer.failed(&failure) {
-            Setback::Repeat { pause_ms } => Ok(JobStep::Worked { pause_ms }),
+            Setback::Repeat { pause } => Ok(JobStep::Worked { pause }),
             Setback::Failed(failure) => {
                 self.status.lock().failure = Some(failure.clone());
                 if self.options.mirror && state::needs_operator(&failure) {
                     // If the receiver cannot be told, it notices that the sender is silent.
                     let _told = self.tell_receiver(&failure).await;
-                    self.source.clock().sleep(REFUSED_MS).await;
+                    self.source.clock().sleep(REFUSED_PAUSE).await;
                 }
                 if has_advanced {
-                    Ok(JobStep::Worked { pause_ms: BACKOFF_MS_MIN })
+                    Ok(JobStep::Worked { pause: BACKOFF_MIN })
                 } else {
                     Err(as_job_failure(failure))
                 }
@@ -179,7 +181,7 @@ impl<S: PushSource> Push<S> {
             pacer: ReplicationPacer::default(),
             meter: Meter::default(),
             status: Arc::default(),
-            asked_ms: 0,
+            asked_at: Instant::ZERO,
             slot: None,
         })
     }
@@ -209,51 +211,51 @@ impl<S: PushSource> Push<S> {
         let mut backoff = BACKOFF;
         let mut failures = 0;
         loop {
-            let pause_ms = match self.step().await {
+            let pause = match self.step().await {
                 Ok(JobStep::Finished) => return Ok(()),
-                Ok(JobStep::Worked { pause_ms } | JobStep::Idle { pause_ms }) => {
+                Ok(JobStep::Worked { pause } | JobStep::Idle { pause }) => {
                     backoff.reset();
                     failures = 0;
-                    pause_ms
+                    pause
                 }
                 Err(failure) if failure.retry == Retry::Never || failures == failures_max => {
                     return Err(failure);
                 }
                 Err(_) => {
                     failures += 1;
-                    backoff.next_ms()
+                    backoff.next_pause()
                 }
             };
-            self.source.clock().sleep(pause_ms).await;
+            self.source.clock().sleep(pause).await;
         }
     }
 
-    fn elapsed_ms(&self) -> u64 {
-        self.source.clock().elapsed_ms()
+    fn instant(&self) -> Instant {
+        self.source.clock().instant()
     }
 
     async fn round(&mut self) -> Result<JobStep, Failure> {
-        let began_ms = self.elapsed_ms();
+        let began = self.instant();
         let receiver = self.source.receiver().await?;
         let mut outgoing = match std::mem::replace(&mut self.next, Next::Poll) {
             Next::Start(options) => return self.start_replication(&*receiver, options).await,
             Next::Poll => {
                 let polled = receiver.poll_push(&self.scope, None).await;
                 let state = polled.map_err(|failure| self.source.of_receiver(failure))?;
-                return self.handle_response(state, None, began_ms);
+                return self.handle_response(state, None, began);
             }
             Next::Answer(request) => match self.read((*request).clone()).await {
                 Ok(Some(outgoing)) => outgoing,
                 Ok(None) => {
                     self.next = Next::Answer(request);
-                    return Ok(JobStep::Idle { pause_ms: POLL_MS });
+                    return Ok(JobStep::Idle { pause: POLL_INTERVAL });
                 }
                 Err(failure) => return Err(self.drop_if_hopeless(&*receiver, failure).await),
             },
             Next::Resume(outgoing) => outgoing,
         };
         match self.send(&*receiver, &mut outgoing).await {
-            Ok(state) => self.handle_response(state, Some(&outgoing), began_ms),
+            Ok(state) => self.handle_response(state, Some(&outgoing), began),
             Err(failure) => {
                 if is_interruption(&failure) {
                     self.next = Next::Resume(outgoing);
@@ -270,7 +272,7 @@ impl<S: PushSource> Push<S> {
     ) -> Result<JobStep, Failure> {
         let Err(failure) = receiver.start_replication((*options).clone()).await else {
             self.status.lock().is_accepted = true;
-            return Ok(JobStep::Worked { pause_ms: 0 });
+            return Ok(JobStep::Worked { pause: Duration::ZERO });
         };
         self.next = Next::Start(options);
         Err(self.source.of_receiver(failure))
@@ -281,7 +283,7 @@ impl<S: PushSource> Push<S> {
         &mut self,
         state: v1::PushState,
         sent: Option<&Outgoing>,
-        began_ms: u64,
+        began: Instant,
     ) -> Result<JobStep, Failure> {
         let replication = state.replication.unwrap_or_default();
         if !self.is_own(&replication) {
@@ -301,11 +303,11 @@ impl<S: PushSource> Push<S> {
             self.note_delivery(replication);
         }
         self.next = Next::Answer(Box::new(request));
-        self.asked_ms = self.elapsed_ms();
-        let round_ms = self.asked_ms - began_ms;
+        self.asked_at = self.instant();
+        let round_time = self.asked_at - began;
         let wire_bytes = sent.map_or(0, |sent| sent.pages.len() as u64);
-        let pause_ms = self.pacer.answered(wire_bytes, round_ms, round_ms, self.options.rate);
-        Ok(JobStep::Worked { pause_ms })
+        let pause = self.pacer.answered(wire_bytes, round_time, round_time, self.options.rate);
+        Ok(JobStep::Worked { pause })
     }
 
     fn finish(&self, replication: v1::Replication) -> Result<JobStep, Failure> {
@@ -346,7 +348,7 @@ impl<S: PushSource> Push<S> {
     fn note_contact(&self, replication: v1::Replication) {
         let mut status = self.status.lock();
         status.replication = Some(storable_replication(replication));
-        status.contact_ms = self.elapsed_ms();
+        status.contact_at = self.instant();
         // Arriving bytes prove that the connection works, but not that the receiver has stopped
         // refusing.
         status.failure = status.failure.take().filter(state::needs_operator);
@@ -382,14 +384,14 @@ impl<S: PushSource> Push<S> {
         let mut request = state::restrict_to_push(request, &self.options);
         request.slot = self.slot.get_or_insert(request.slot).clone();
         self.pacer.size(&mut request, self.options.rate);
-        let waited_ms = self.elapsed_ms() - self.asked_ms;
+        let waited = self.instant() - self.asked_at;
         let mut pages = self.source.pages(request.clone()).await?;
-        if waited_ms < REPLICATION_HEARTBEAT_MS && state::is_idle(&request, &pages) {
+        if waited < REPLICATION_HEARTBEAT && state::is_idle(&request, &pages) {
             return Ok(None);
         }
         if self.options.mirror {
             for page in &mut pages {
-                page.read_ms = request.asked_ms.saturating_add(waited_ms);
+                page.read_ms = request.asked_ms.saturating_add(milliseconds(waited));
             }
         }
         Ok(Some(Outgoing {

@@ -9,9 +9,11 @@
 //!   it expects, and is refused if the replication has changed since. So no page is applied twice.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_api::parse::milliseconds;
 use ratoon_jobs::host::{Host, PackedPages};
 use ratoon_model::limits::KIB;
 use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
@@ -53,20 +55,20 @@ pub(super) async fn apply_pages(
     step: &mut Index,
     arrived: Arrived,
 ) -> Result<(), Failure> {
-    let Arrived { pages, mut wire_bytes, transfer_ms, arrived_ms } = arrived;
-    let mut last_took_ms = 0;
+    let Arrived { pages, mut wire_bytes, transfer_time, arrived_at } = arrived;
+    let mut last_took = Duration::ZERO;
     for page in pages {
-        if last_took_ms > 0 && host.is_busy() {
+        if !last_took.is_zero() && host.is_busy() {
             // Pause as long as the last page took, which leaves half of the time to clients.
-            host.sleep(last_took_ms).await;
+            host.sleep(last_took).await;
         }
 
-        let began_ms = host.elapsed_ms();
+        let began = host.instant();
         let receive = ReceivePage {
             scope: scope.to_string(),
             step: *step,
             page,
-            age_ms: transfer_ms + began_ms.saturating_sub(arrived_ms),
+            age_ms: milliseconds(transfer_time + (began - arrived_at)),
             // The first page accounts for the bytes of all pages.
             wire_bytes: std::mem::take(&mut wire_bytes),
         };
@@ -76,7 +78,7 @@ pub(super) async fn apply_pages(
         let index =
             host.commit(Request { session: None, client: client.clone(), command }).await?.index;
         *step = index;
-        last_took_ms = (host.elapsed_ms() - began_ms).max(1);
+        last_took = (host.instant() - began).max(Duration::from_millis(1));
     }
     Ok(())
 }
@@ -165,7 +167,8 @@ pub async fn receive_pushed(
     mut step: Index,
     packed: Bytes,
 ) -> Result<v1::PushState, Failure> {
-    let arrived = Arrived::unpack(PackedPages { bytes: packed, age_ms: 0 }, host.elapsed_ms())?;
+    let arrived =
+        Arrived::unpack(PackedPages { bytes: packed, age: Duration::ZERO }, host.instant())?;
     if let Err(failure) = apply_pages(host, Some(client), scope, &mut step, arrived).await {
         if matches!(failure.code, Code::Diverged | Code::LimitReached | Code::HasDependants) {
             // No other pages could succeed, so the target becomes writable again.

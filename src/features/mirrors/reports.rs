@@ -3,6 +3,8 @@
 //!
 //! A transfer carries either *pages* (batches of changed records) or the content of files.
 
+use std::time::Duration;
+
 use futures::channel::oneshot;
 use futures::future::{Either, join, select};
 use ratoon_files::{Meter, Progress};
@@ -10,7 +12,7 @@ use ratoon_jobs::host::Clock;
 
 /// Interval of the entries that show the progress of a replication while it waits for pages or
 /// files.
-const PROGRESS_MS: u64 = 2_000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs `work`, and passes the progress that `meter` has counted to `report`: at intervals, and
 /// once more at the end.
@@ -29,7 +31,7 @@ pub async fn with_reports<T, Reporting: Future<Output = ()>>(
     let reporting = async {
         loop {
             let has_ended =
-                matches!(select(&mut ended, clock.sleep(PROGRESS_MS)).await, Either::Left(_));
+                matches!(select(&mut ended, clock.sleep(PROGRESS_INTERVAL)).await, Either::Left(_));
             if let Some(progress) = meter.take_progress().filter(is_worth_reporting) {
                 report(progress).await;
             }

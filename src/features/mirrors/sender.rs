@@ -4,16 +4,18 @@
 //! sender's replicated row, from which every node derives status and health.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_files::{ChunkSource, Packs, chunks_of};
 use ratoon_jobs::host::{Clock, Host, Job, JobStep, Priority, Remote, Supervised, Task};
 use ratoon_model::proto::internal::v1::ReportPush;
 use ratoon_model::proto::{failure_to_proto, v1};
 use ratoon_model::types::{
-    Code, Command, Consistency, Failure, Index, RegisteredClient, Request, Retry, Revision,
+    Code, Command, Consistency, Failure, Index, Instant, RegisteredClient, Request, Retry, Revision,
 };
 use ratoon_store::read;
 
@@ -25,9 +27,9 @@ use super::state::messages::{Page, PageRequest, Row};
 use super::state::{self, PushTarget};
 
 /// How often the reporter checks the status. A new state or failure is reported within this time.
-const CHECK_MS: u64 = 250;
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between reports if only the progress has changed.
-const REPORT_MS: u64 = 4_000;
+const REPORT_INTERVAL: Duration = Duration::from_secs(4);
 const LAST_REPORT_ATTEMPTS: usize = 5;
 
 /// The state of a node, as the source of a push.
@@ -167,7 +169,7 @@ impl Job for PushedMirror {
             Some((push, _)) => push.step().await,
             None => {
                 self.running = Some(self.begin().await?);
-                Ok(JobStep::Worked { pause_ms: 0 })
+                Ok(JobStep::Worked { pause: Duration::ZERO })
             }
         }
     }
@@ -323,19 +325,19 @@ impl Reporter {
     /// the Raft log of an offline site does not grow.
     async fn report_changes(self) -> Result<(), Failure> {
         let mut reported = PushStatus::default();
-        let mut due_ms = 0;
+        let mut due_at = Instant::ZERO;
         loop {
-            self.host.sleep(CHECK_MS).await;
+            self.host.sleep(CHECK_INTERVAL).await;
             let status = self.status.lock().clone();
-            let has_progress = status.contact_ms != reported.contact_ms;
-            let is_due = has_progress && self.host.elapsed_ms() >= due_ms;
+            let has_progress = status.contact_at != reported.contact_at;
+            let is_due = has_progress && self.host.instant() >= due_at;
             if !is_due && status.has_state_of(&reported) {
                 continue;
             }
             match self.report(status.clone()).await {
                 Ok(()) => {
                     reported = status;
-                    due_ms = self.host.elapsed_ms() + REPORT_MS;
+                    due_at = self.host.instant() + REPORT_INTERVAL;
                 }
                 // The row is gone, or belongs to a later push.
                 Err(failure) if failure.code == Code::ConditionFailed => return Ok(()),
@@ -351,7 +353,9 @@ impl Reporter {
         let status = self.status.lock().clone();
         for _ in 0..LAST_REPORT_ATTEMPTS {
             match self.report(status.clone()).await {
-                Err(failure) if failure.retry != Retry::Never => self.host.sleep(CHECK_MS).await,
+                Err(failure) if failure.retry != Retry::Never => {
+                    self.host.sleep(CHECK_INTERVAL).await
+                }
                 _ => return,
             }
         }
@@ -364,7 +368,7 @@ impl Reporter {
             started_index: self.started_index,
             is_accepted: status.is_accepted,
             replication: status.replication,
-            silence_ms: self.host.elapsed_ms().saturating_sub(status.contact_ms),
+            silence_ms: milliseconds(self.host.instant() - status.contact_at),
             failure: status.failure.as_ref().map(failure_to_proto),
             delivered_index: status.delivered_index,
         };

@@ -36,7 +36,7 @@ pub(super) async fn prepare_as(
     request: &mut PageRequest,
 ) -> Result<(), Failure> {
     let state = host.view(Consistency::Linearizable).await?;
-    let commands = state::prepare(&*state.view, request, state.now.monotonic_ms);
+    let commands = state::prepare(&*state.view, request, state.now.monotonic);
     for Preparation { command, is_required } in commands.map_err(for_receiver)? {
         let executing = async {
             let Some(client) = client else { return host.commit(command).await };
@@ -75,7 +75,7 @@ pub(super) fn read_pushed_pages(
     if request.revision.is_some() {
         request.revision = (&state.resolve(revision_from(request.revision)?)).into();
     }
-    state::read_pushed_pages(&*state.view, state.features, &request, state.now.monotonic_ms, hold)
+    state::read_pushed_pages(&*state.view, state.features, &request, state.now.monotonic, hold)
         .map_err(for_receiver)
 }
 

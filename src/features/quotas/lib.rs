@@ -42,7 +42,7 @@ use std::fmt::Display;
 
 use charges::Change;
 use ratoon_model::kv::View;
-use ratoon_model::limits::UPLOAD_IDLE_MS;
+use ratoon_model::limits::UPLOAD_IDLE;
 use ratoon_model::types::{Code, Failure, Name, NamespacePattern, ShownDuration, ShownSize};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::stored::Charge;
@@ -84,7 +84,7 @@ impl Posting {
                 "unfinished uploads take {}; an interrupted one gives way after {}, and S3 parts \
                  when their upload is aborted",
                 ShownSize(clamped(used.uploaded_bytes)),
-                ShownDuration(UPLOAD_IDLE_MS)
+                ShownDuration(UPLOAD_IDLE)
             ))),
             other => other,
         }

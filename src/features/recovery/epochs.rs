@@ -19,13 +19,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_model::codec::keys::encode_keyring;
 use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::pack::PackId;
 use ratoon_model::types::{
-    ClusterId, ConfState, Index, Keyring, LayerId, Node, NodeId, RegisteredClient,
+    ClusterId, ConfState, Index, Keyring, LayerId, Node, NodeId, RegisteredClient, UnixTime,
 };
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::key::{self, Key, UserKey};
@@ -45,7 +46,7 @@ const STEP: Index = 1 << 32;
 const NODE_STEP: u64 = 100;
 /// The grace period for the operator to extend or keep a clone, which nobody could do during the
 /// outage.
-const CLONE_GRACE_MS: u64 = 24 * 3_600_000;
+const CLONE_GRACE: Duration = Duration::from_hours(24);
 
 /// All that a state needs to continue with one new node.
 pub struct NewEpoch {
@@ -96,8 +97,8 @@ impl Tail {
 /// The first index of an epoch that begins now: the Unix time in microseconds. No cluster applies
 /// one entry per microsecond, so this is also above the indexes of an earlier restore of the same
 /// backup, of which `last_known` knows nothing. It fits a JSON number without loss of precision.
-pub fn first_index(last_known: Index, now_unix_ms: u64) -> Index {
-    let by_clock = now_unix_ms.saturating_mul(1_000);
+pub fn first_index(last_known: Index, now: UnixTime) -> Index {
+    let by_clock = now.as_millis().saturating_mul(1_000);
     if by_clock > last_known { by_clock } else { last_known + STEP }
 }
 
@@ -168,12 +169,12 @@ fn perform_first_entry(tx: &mut Transaction<'_>, new: &NewEpoch) -> Result<(), S
     let counters = tx.state.counters.clone();
     // Advance the clock: with the same time as the last entry, this one would overwrite that
     // entry's row among the commit times.
-    tx.state.applied.pass_time(tx.time().monotonic_ms + 1);
+    tx.state.applied.pass_time(tx.time().monotonic + Duration::from_millis(1));
     // Cursors and `--overwrite` name collections by their ids.
     tx.state.counters.next_layer = new.epoch;
     // See `first_index`.
-    let outage_ms = (new.epoch / 1_000).saturating_sub(tx.time().unix_ms);
-    deadlines::postpone_clones(tx, outage_ms + CLONE_GRACE_MS)?;
+    let outage = UnixTime::from_millis(new.epoch / 1_000) - tx.time().unix;
+    deadlines::postpone_clones(tx, outage + CLONE_GRACE)?;
     renew_versions(tx, &new.tail)?;
 
     let is_new_cluster = matches!(new.identity, ClusterIdentity::New { .. });
@@ -231,16 +232,16 @@ mod tests {
 
     #[test]
     fn a_second_restore_of_a_backup_begins_above_all_that_the_first_has_issued() {
-        let first = first_index(500, NOW_MS);
+        let first = first_index(500, UnixTime::from_millis(NOW_MS));
         let issued_in_a_minute = first + 60 * 200_000;
-        assert!(first_index(500, NOW_MS + 60_000) > issued_in_a_minute);
+        assert!(first_index(500, UnixTime::from_millis(NOW_MS + 60_000)) > issued_in_a_minute);
         assert!(first < 1 << 53);
     }
 
     #[test]
     fn a_clock_that_is_behind_does_not_lead_to_old_indexes() {
-        let last = first_index(500, NOW_MS) + 7;
-        assert_eq!(first_index(last, 0), last + STEP);
+        let last = first_index(500, UnixTime::from_millis(NOW_MS)) + 7;
+        assert_eq!(first_index(last, UnixTime::ZERO), last + STEP);
     }
 
     #[test]

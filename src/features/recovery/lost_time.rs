@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use ratoon_model::kv::View;
 use ratoon_model::types::{
     CollectionId, CollectionName, CommitTime, Index, LayerId, LostTime, Risk, ShownDuration,
-    ShownTime,
+    ShownTime, UnixTime,
 };
 use ratoon_store::deadlines::deadline_of;
 use ratoon_store::error::StateError;
@@ -52,15 +52,15 @@ struct Survey<'a> {
 #[derive(Clone, Copy)]
 struct Expiries {
     records: u64,
-    first_unix_ms: u64,
+    first_at: UnixTime,
 }
 
 impl Expiries {
-    const NONE: Expiries = Expiries { records: 0, first_unix_ms: u64::MAX };
+    const NONE: Expiries = Expiries { records: 0, first_at: UnixTime::MAX };
 
     fn add(&mut self, other: Expiries) {
         self.records += other.records;
-        self.first_unix_ms = self.first_unix_ms.min(other.first_unix_ms);
+        self.first_at = self.first_at.min(other.first_at);
     }
 }
 
@@ -75,11 +75,11 @@ impl Survey<'_> {
             expiries.add(self.expiries_in(below.layer)?);
         }
         if let records @ 1.. = expiries.records {
-            let first = ShownTime(expiries.first_unix_ms);
+            let first = ShownTime(expiries.first_at.as_millis());
             self.found
                 .add(Risk::ExpiringRecords, format!("{name} (up to {records}, from {first})"));
         }
-        let history = ShownDuration(catalog::layer(self.view, entry.layer)?.settings.history_ms);
+        let history = ShownDuration(catalog::layer(self.view, entry.layer)?.settings.history());
         self.found.add(Risk::History, format!("{name} ({history})"));
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Survey<'_> {
                 if let Record::Value { expires: Some(end), .. } = stored::decode_record(&row?.1)?
                     && !end.has_passed(self.now)
                 {
-                    expiries.add(Expiries { records: 1, first_unix_ms: end.unix_at(self.now) });
+                    expiries.add(Expiries { records: 1, first_at: end.unix_at(self.now) });
                 }
             }
         }
@@ -115,7 +115,8 @@ impl Survey<'_> {
             Expiring::Row(_) => return Ok(()),
         };
         if let Some(end) = deadline_of(self.view, owner)? {
-            self.found.add(risk, format!("{name} (at {})", ShownTime(end.unix_at(self.now))));
+            self.found
+                .add(risk, format!("{name} (at {})", ShownTime(end.unix_at(self.now).as_millis())));
         }
         Ok(())
     }

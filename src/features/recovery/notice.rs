@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -18,13 +19,13 @@ use ratoon_model::proto::internal::v1::{Authority, TakeOver};
 use ratoon_model::proto::v1::{
     AnnounceTakeOverRequest, AnnounceTakeOverResponse, Lineage, TakeOverNotice,
 };
-use ratoon_model::types::{Code, Failure, Index, Keyring, add_new};
+use ratoon_model::types::{Code, Failure, Index, Keyring, UnixTime, add_new};
 use ratoon_store::read;
 
-const PAUSE_MS: u64 = 1_000;
+const PAUSE: Duration = Duration::from_secs(1);
 /// How long after a takeover the notices are sent. A node that returns later is still refused, but
 /// no longer stopped.
-const ANNOUNCED_MS: u64 = 90 * 24 * 3_600_000;
+const ANNOUNCED: Duration = Duration::from_hours(90 * 24);
 
 fn proof(secret: &[u8], epoch: Index) -> blake3::Hash {
     let key = blake3::derive_key("ratoon 2026-12 notice of a take-over", secret);
@@ -34,8 +35,8 @@ fn proof(secret: &[u8], epoch: Index) -> blake3::Hash {
 /// Builds the record of a takeover, which the keyring of the new epoch keeps. `authorities` are the
 /// authorities that the old nodes may have, the newest first. The nodes of still earlier epochs go
 /// on getting their notices.
-pub fn take_over(epoch: Index, now_unix_ms: u64, authorities: &[Authority]) -> TakeOver {
-    let mut new = TakeOver { epoch, unix_ms: now_unix_ms, ..TakeOver::default() };
+pub fn take_over(epoch: Index, now: UnixTime, authorities: &[Authority]) -> TakeOver {
+    let mut new = TakeOver { epoch, unix_ms: now.as_millis(), ..TakeOver::default() };
     for Authority { keyring, secret, endpoints } in authorities {
         let Keyring { ca_certificate, take_over, .. } = keyring.clone().unwrap_or_default();
         let proof = proof(secret, epoch).as_bytes().to_vec().into();
@@ -140,7 +141,7 @@ impl Job for Announcer {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let host = &self.host;
         let take_over = own_take_over(host);
-        if host.now().unix_ms > take_over.unix_ms + ANNOUNCED_MS {
+        if host.now().unix > UnixTime::from_millis(take_over.unix_ms) + ANNOUNCED {
             return Ok(JobStep::Finished);
         }
         let mut endpoints: BTreeSet<&String> =
@@ -164,10 +165,10 @@ impl Job for Announcer {
             }
         }
         self.learned.extend(named.into_iter().take(NODES_MAX.saturating_sub(self.learned.len())));
-        result.map(|()| JobStep::Idle { pause_ms: PAUSE_MS })
+        result.map(|()| JobStep::Idle { pause: PAUSE })
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(PAUSE_MS, PAUSE_MS)
+        Backoff::new(PAUSE, PAUSE)
     }
 }

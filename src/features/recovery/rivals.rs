@@ -18,6 +18,7 @@
 //! A stolen disk has the secret of a predecessor, too. So a rotation deletes the keys that verify proofs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -25,14 +26,14 @@ use ratoon_api::objects::{Objects, PutMode};
 use ratoon_files::state;
 use ratoon_jobs::host::epochs::{EPOCHS, marked_epochs, own_take_over, record_rivals};
 use ratoon_jobs::host::{Host, Job, JobStep, Place};
-use ratoon_model::types::{ClusterId, Failure, Index};
+use ratoon_model::types::{ClusterId, Failure, Index, UnixTime};
 use ratoon_store::read;
 
 /// The pause between two listings is the age of the takeover divided by this. Listings cost money,
 /// and rivals mostly begin during the same outage.
-const AGE_PER_PAUSE: u64 = 1_000;
-const PAUSE_MS_MIN: u64 = 5_000;
-const PAUSE_MS_MAX: u64 = 600_000;
+const AGE_PER_PAUSE: u32 = 1_000;
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+const PAUSE_MAX: Duration = Duration::from_mins(10);
 
 /// Like `EPOCHS`, beside a backup. The URL of a backup does not name the cluster, so another
 /// cluster may use it by mistake.
@@ -95,7 +96,7 @@ impl Job for RivalWatch {
         let visits = self.stores()?.into_iter().map(|store| self.visit(store, own.epoch));
         // An old backup may be offline or read-only on purpose. The jobs that need a store report its failures.
         let _visited = join_all(visits).await;
-        let age_ms = self.0.now().unix_ms.saturating_sub(own.unix_ms);
-        Ok(JobStep::Idle { pause_ms: (age_ms / AGE_PER_PAUSE).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX) })
+        let age = self.0.now().unix - UnixTime::from_millis(own.unix_ms);
+        Ok(JobStep::Idle { pause: (age / AGE_PER_PAUSE).clamp(PAUSE_MIN, PAUSE_MAX) })
     }
 }

@@ -283,7 +283,7 @@ fn holders(
     holders.dedup();
     if layer.settings.history_ms > 0 && !layer.is_out_of_history() {
         holders.truncate(HOLDERS_LISTED_MAX - 1);
-        holders.push(format!("history of {}", ShownDuration(layer.settings.history_ms)));
+        holders.push(format!("history of {}", ShownDuration(layer.settings.history())));
     }
     holders.truncate(HOLDERS_LISTED_MAX);
     Ok(holders)

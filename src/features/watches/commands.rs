@@ -1,9 +1,11 @@
 //! The command that sets or drops a named watch.
 
+use std::time::Duration;
+
 use ratoon_api::v1;
 use ratoon_model::limits::SLOT_BYTES_DEFAULT;
 use ratoon_model::proto::internal::v1 as internal;
-use ratoon_model::types::{Name, Permission, Scope, SetSlot};
+use ratoon_model::types::{ClusterTime, Name, Permission, Scope, SetSlot};
 use ratoon_store::transaction::audit::Audit;
 use ratoon_store::transaction::plan::{Planned, Rules};
 
@@ -34,8 +36,8 @@ pub fn set_slot(message: internal::SetSlot) -> Planned<v1::SetWatchResponse> {
         index,
         bytes_max,
         with_content,
-        lag_ms_max,
-        published_ms,
+        lag_max: Duration::from_millis(lag_ms_max),
+        published_at: ClusterTime::from_millis(published_ms),
         is_mirror,
     };
     Ok(rules.call(move |tx| {

@@ -1,5 +1,8 @@
 //! The health conditions of named watches, and of the mirrors that read them.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_jobs::conditions::{Finding, HealthRules, Observation, seconds};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
@@ -9,7 +12,7 @@ use ratoon_store::StateError;
 use super::slots::list_slots;
 
 /// A mirror that is further behind raises a condition, at its source and at its receiver.
-pub const MIRROR_LAG_MS_MAX: u64 = 60_000;
+pub const MIRROR_LAG_MAX: Duration = Duration::from_mins(1);
 
 pub struct Rules;
 
@@ -36,26 +39,26 @@ fn slot(slot: &v1::NamedWatch) -> Option<Finding> {
 }
 
 fn mirror_behind(slot: &v1::NamedWatch, name: &str, mirror: v1::MirrorProgress) -> Option<Finding> {
-    let behind_ms = mirror.lag_ms.unwrap_or(mirror.progress_age_ms);
+    let behind = Duration::from_millis(mirror.lag_ms.unwrap_or(mirror.progress_age_ms));
+    let report_age = Duration::from_millis(mirror.report_age_ms);
     let stops_writes = mirror.lag_ms.is_some()
-        && (1..behind_ms.max(mirror.report_age_ms)).contains(&slot.lag_ms_max);
-    if behind_ms <= MIRROR_LAG_MS_MAX && !stops_writes {
+        && (1..milliseconds(behind.max(report_age))).contains(&slot.lag_ms_max);
+    if behind <= MIRROR_LAG_MAX && !stops_writes {
         return None;
     }
     let state = match mirror.lag_ms {
-        Some(_) => format!("is {} behind", seconds(behind_ms.max(mirror.report_age_ms))),
+        Some(_) => format!("is {} behind", seconds(behind.max(report_age))),
         None => "has no content yet".to_owned(),
     };
     let effect = if stops_writes { ", so writes are refused" } else { "" };
     let client = &slot.client;
     let scope = &slot.scope;
-    let reported = seconds(mirror.report_age_ms);
+    let reported = seconds(report_age);
     let message = format!(
         "the mirror of {scope} at the client {client} {state}{effect}; it last reported {reported} ago, through the watch {name}"
     );
     Some(
-        Finding::new(Code::MirrorBehind, name, message)
-            .aged(behind_ms.saturating_sub(MIRROR_LAG_MS_MAX)),
+        Finding::new(Code::MirrorBehind, name, message).aged(behind.saturating_sub(MIRROR_LAG_MAX)),
     )
 }
 

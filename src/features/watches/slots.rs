@@ -6,12 +6,14 @@
 //! much, or that is no longer set, is ignored and marked as lost.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{SLOT_BYTES_DEFAULT, SLOT_INTERVAL_MS, SLOTS_OF_CLIENT_MAX};
+use ratoon_model::limits::{SLOT_BYTES_DEFAULT, SLOT_INTERVAL, SLOTS_OF_CLIENT_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, SetSlot,
+    ClusterTime, Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, SetSlot,
 };
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::stored::{LagGuard, Layer};
@@ -22,7 +24,7 @@ use ratoon_store::{catalog, read};
 
 use crate::tables::{MirrorReport, SLOTS, Slot};
 
-pub const SLOT_IDLE_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+pub const SLOT_IDLE_MAX: Duration = Duration::from_hours(30 * 24);
 /// Mirrors with a maximum lag. Every write checks all of them.
 const LAG_GUARDS_MAX: usize = 100;
 
@@ -82,7 +84,7 @@ fn covers(scope_id: u64, collection_id: CollectionId) -> bool {
 }
 
 fn is_idle(slot: &Slot, now: CommitTime) -> bool {
-    slot.set_at.deadline(SLOT_IDLE_MS_MAX).has_passed(now)
+    slot.set_at.deadline(SLOT_IDLE_MAX).has_passed(now)
 }
 
 pub fn list_slots(
@@ -133,31 +135,36 @@ fn describe(
         (Some(report), Ok(scope))
             if !UPSTREAMS.get(view, &scope)?.is_some_and(|it| it.is_read_only) =>
         {
-            Some(report.describe(slot.set_at.monotonic_ms, now.monotonic_ms))
+            Some(report.describe(slot.set_at.monotonic, now.monotonic))
         }
         _ => None,
     };
     let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
     let name = name.to_string();
     let lost = index < slot.lost_to;
-    let unix_ms = slot.set_at.unix_ms;
+    let unix_ms = slot.set_at.unix.as_millis();
     Ok(v1::NamedWatch { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
 }
 
 impl MirrorReport {
-    fn after(last: Option<MirrorReport>, published_ms: u64, now_ms: u64) -> MirrorReport {
-        let unchanged = last.filter(|last| last.published_ms == published_ms);
-        unchanged.unwrap_or(MirrorReport { published_ms, progressed_ms: now_ms })
+    fn after(
+        last: Option<MirrorReport>,
+        published_at: ClusterTime,
+        now: ClusterTime,
+    ) -> MirrorReport {
+        let unchanged = last.filter(|last| last.published_at == published_at);
+        unchanged.unwrap_or(MirrorReport { published_at, progressed_at: now })
     }
 
-    fn describe(self, reported_ms: u64, now_ms: u64) -> v1::MirrorProgress {
-        let report_age_ms = now_ms.saturating_sub(reported_ms);
+    fn describe(self, reported_at: ClusterTime, now: ClusterTime) -> v1::MirrorProgress {
+        let report_age = now - reported_at;
         // Until the next report is overdue, the lag of the mirror is assumed to be constant.
-        let compared_ms = if report_age_ms <= 2 * SLOT_INTERVAL_MS { reported_ms } else { now_ms };
+        let compared_at = if report_age <= 2 * SLOT_INTERVAL { reported_at } else { now };
         v1::MirrorProgress {
-            lag_ms: (self.published_ms > 0).then(|| compared_ms.saturating_sub(self.published_ms)),
-            progress_age_ms: now_ms.saturating_sub(self.progressed_ms),
-            report_age_ms,
+            lag_ms: (self.published_at > ClusterTime::ZERO)
+                .then(|| milliseconds(compared_at - self.published_at)),
+            progress_age_ms: milliseconds(now - self.progressed_at),
+            report_age_ms: milliseconds(report_age),
         }
     }
 }
@@ -194,9 +201,9 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
     slot.scope = set.scope.to_string();
     slot.index = slot.index.max(set.index);
     slot.set_at = tx.time();
-    slot.lag_ms_max = set.lag_ms_max;
-    let now_ms = tx.time().monotonic_ms;
-    slot.mirror = set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_ms, now_ms));
+    slot.lag_ms_max = milliseconds(set.lag_max);
+    let now = tx.time().monotonic;
+    slot.mirror = set.is_mirror.then(|| MirrorReport::after(slot.mirror, set.published_at, now));
     if set.bytes_max > 0 {
         slot.bytes_max = set.bytes_max;
     }
@@ -205,7 +212,7 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
     }
 
     remove_lag_guard(tx, &name);
-    if set.lag_ms_max > 0 && set.published_ms > 0 {
+    if !set.lag_max.is_zero() && set.published_at > ClusterTime::ZERO {
         let guards = &mut tx.state.counters.lag_guards;
         if guards.len() >= LAG_GUARDS_MAX {
             let message = format!("{LAG_GUARDS_MAX} mirrors already have a maximum lag");
@@ -213,8 +220,8 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
         }
         let namespace = name.namespace.to_string();
         let slot = name.name.to_string();
-        let until_ms = set.published_ms.saturating_add(set.lag_ms_max);
-        guards.push(LagGuard { namespace, slot, collection_id, until_ms });
+        let until = set.published_at + set.lag_max;
+        guards.push(LagGuard { namespace, slot, collection_id, until });
     }
 
     SLOTS.put(tx, &name, &slot);
@@ -313,7 +320,7 @@ pub(super) fn require_no_late_mirror(
     layer: &Layer,
 ) -> Result<(), Failure> {
     let late = tx.state.counters.lag_guards.iter().find(|guard| {
-        guard.until_ms < tx.time().monotonic_ms
+        guard.until < tx.time().monotonic
             && guard.namespace == name.namespace.as_str()
             && covers(guard.collection_id, layer.collection_id)
     });
@@ -330,19 +337,43 @@ mod tests {
 
     #[test]
     fn the_lag_of_a_mirror_is_the_reported_one_until_its_next_report_is_overdue() {
-        let report = MirrorReport::after(None, 99_000, 100_000);
-        assert_eq!(report.describe(100_000, 130_000).lag_ms, Some(1_000));
-        assert_eq!(report.describe(100_000, 400_000).lag_ms, Some(301_000));
+        let report = MirrorReport::after(
+            None,
+            ClusterTime::from_millis(99_000),
+            ClusterTime::from_millis(100_000),
+        );
+        assert_eq!(
+            report
+                .describe(ClusterTime::from_millis(100_000), ClusterTime::from_millis(130_000))
+                .lag_ms,
+            Some(1_000)
+        );
+        assert_eq!(
+            report
+                .describe(ClusterTime::from_millis(100_000), ClusterTime::from_millis(400_000))
+                .lag_ms,
+            Some(301_000)
+        );
     }
 
     #[test]
     fn a_report_without_newer_content_is_no_progress() {
-        let first = MirrorReport::after(None, 0, 100_000);
-        let stuck = MirrorReport::after(Some(first), 0, 400_000).describe(400_000, 401_000);
+        let first = MirrorReport::after(None, ClusterTime::ZERO, ClusterTime::from_millis(100_000));
+        let stuck =
+            MirrorReport::after(Some(first), ClusterTime::ZERO, ClusterTime::from_millis(400_000))
+                .describe(ClusterTime::from_millis(400_000), ClusterTime::from_millis(401_000));
         assert_eq!(
             stuck,
             v1::MirrorProgress { lag_ms: None, progress_age_ms: 301_000, report_age_ms: 1_000 }
         );
-        assert_eq!(MirrorReport::after(Some(first), 5, 400_000).progressed_ms, 400_000);
+        assert_eq!(
+            MirrorReport::after(
+                Some(first),
+                ClusterTime::from_millis(5),
+                ClusterTime::from_millis(400_000)
+            )
+            .progressed_at,
+            ClusterTime::from_millis(400_000)
+        );
     }
 }

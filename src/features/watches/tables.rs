@@ -1,7 +1,7 @@
 //! The table of named watches.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{CollectionName, CommitTime, Risk};
+use ratoon_model::types::{ClusterTime, CollectionName, CommitTime, Risk};
 use ratoon_store::table::{AnyTable, Fate, Table};
 
 pub const ALL: &[&dyn AnyTable] = &[&SLOTS];
@@ -36,9 +36,9 @@ pub struct Slot {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct MirrorReport {
     /// The time as of which the mirror has the source's content; 0: it has no content yet.
-    pub published_ms: u64,
+    pub published_at: ClusterTime,
     /// The time of the first report with that content.
-    pub progressed_ms: u64,
+    pub progressed_at: ClusterTime,
 }
 
 ratoon_model::formats! {

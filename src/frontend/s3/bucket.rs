@@ -20,7 +20,7 @@ use ratoon_model::limits::CLONES_PER_COMMAND_MAX;
 use ratoon_model::proto::internal::v1::{DropBucket, PlacePrefix};
 use ratoon_model::types::{
     Action, Code, CollectionName, Command, Failure, FileCommand, Index, Name, Permission, Record,
-    Request, Revision, SettingsChange, Write,
+    Request, Revision, SettingsChange, UnixTime, Write,
 };
 use ratoon_node::{Chunks, Handle};
 use s3s::S3Request;
@@ -62,7 +62,7 @@ impl Stored {
         revision: &Revision,
         record: &Record,
     ) -> Outcome<Stored> {
-        Stored::with_time(record, read::modified_unix_ms(view, collection, revision, record)?)
+        Stored::with_time(record, read::modified_at(view, collection, revision, record)?)
     }
 
     /// A record from the history of a key.
@@ -71,16 +71,13 @@ impl Stored {
         collection: &CollectionName,
         record: &Record,
     ) -> Outcome<Stored> {
-        Stored::with_time(
-            record,
-            read::published_unix_ms(view, collection, &Revision::Now, record)?,
-        )
+        Stored::with_time(record, read::published_at(view, collection, &Revision::Now, record)?)
     }
 
     /// Converts a record, with the given modification time. The time stored in a file is not used:
     /// it is the time of the upload, and a merge or a restore can bring an old file back.
-    fn with_time(record: &Record, modified_unix_ms: u64) -> Outcome<Stored> {
-        let file = File { modified_unix_ms, ..File::of(record)? };
+    fn with_time(record: &Record, modified_at: UnixTime) -> Outcome<Stored> {
+        let file = File { modified_unix_ms: modified_at.as_millis(), ..File::of(record)? };
         Ok(Stored {
             file,
             version: record.version,

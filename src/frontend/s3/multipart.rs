@@ -71,7 +71,7 @@ impl Bucket {
     ) -> Outcome<CreateMultipartUploadOutput> {
         let S3Request { input, headers, .. } = request;
         let mut file = File {
-            modified_unix_ms: self.handle.now().unix_ms,
+            modified_unix_ms: self.handle.now().unix.as_millis(),
             checksum: checksums::of_upload(&headers)?,
             ..attributes(&headers, input.metadata)?
         };
@@ -329,7 +329,7 @@ impl Bucket {
         let announced = Algorithm::of_body(headers).map(Algorithm::blank);
         let blank = upload.attributes.checksum.clone().or(announced);
         let attributes = File {
-            modified_unix_ms: self.handle.now().unix_ms,
+            modified_unix_ms: self.handle.now().unix.as_millis(),
             checksum: blank.and_then(|blank| checksums::combine(blank, &parts)),
             ..upload.attributes
         };

@@ -9,8 +9,8 @@ use ratoon_model::kv::Batch;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::types::{
-    Addresses, ClusterId, Command, Committed, Keyring, Node, NodeId, Payload, RegisteredClient,
-    Release,
+    Addresses, ClusterId, ClusterTime, Command, Committed, Keyring, Node, NodeId, Payload,
+    RegisteredClient, Release, UnixTime,
 };
 
 use super::error::Outcome;
@@ -37,7 +37,7 @@ pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
             priority: 0,
         },
         keyring: Keyring::of_node((id, [0; 32])),
-        created_unix_ms: 1,
+        created_at: UnixTime::from_millis(1),
         client: RegisteredClient::first([0; 32]),
         feature_level: Release::THIS.levels.highest,
     });
@@ -45,7 +45,10 @@ pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
     store.write(&first).unwrap();
     let mut state = State::load(&store.latest(), FEATURES).unwrap();
     for command in commands {
-        let payload = Payload::Command(encode_entry(1, &encode_request(&command.into())));
+        let payload = Payload::Command(encode_entry(
+            ClusterTime::from_millis(1),
+            &encode_request(&command.into()),
+        ));
         let entry = Committed { index: state.applied() + 1, term: state.applied_term(), payload };
         let mut batch = Batch::default();
         state.apply(&store.latest(), &mut batch, &entry).unwrap().reply.unwrap();

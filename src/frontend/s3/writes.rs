@@ -156,7 +156,7 @@ impl Bucket {
         }
         let file = source.stored.file;
         source.bucket.chunks().local().reuse(file.chunks.clone()).await?;
-        Ok(File { modified_unix_ms: self.handle.now().unix_ms, ..file })
+        Ok(File { modified_unix_ms: self.handle.now().unix.as_millis(), ..file })
     }
 
     pub async fn delete_object(

@@ -1,5 +1,7 @@
 //! The clients of the cluster and their permissions.
 
+use std::time::Duration;
+
 use ratoon_core::features::access;
 use ratoon_core::store::read;
 use ratoon_model::proto::v1::*;
@@ -72,7 +74,8 @@ impl Clients for Services {
     ) -> Result<CreateAccessTokenResponse, Failure> {
         let client = own_or_named(&caller, &request.client)?;
         let token = BearerToken { client, secret: rand::random() };
-        let command = Command::create_access_token(&token, request.ttl_ms, request.grants);
+        let ttl = Duration::from_millis(request.ttl_ms);
+        let command = Command::create_access_token(&token, ttl, request.grants);
         let response = self.admit_and_propose(&caller, caller.session, command).await?.response;
         Ok(CreateAccessTokenResponse { token: token.to_string(), ..response.decode()? })
     }
@@ -103,7 +106,7 @@ impl Clients for Services {
                 tokens.retain(|token| !token.has_expired(state.now));
                 let listed = tokens.iter().map(|token| AccessToken {
                     id: TokenId::of(&token.hash).to_string(),
-                    expires_unix_ms: token.expires.unix_ms,
+                    expires_unix_ms: token.expires.unix.as_millis(),
                     grants: token.restriction.as_deref().map(Grants::to_texts).unwrap_or_default(),
                 });
                 Ok(ListAccessTokensResponse { tokens: listed.collect() })

@@ -1,5 +1,7 @@
 //! Nodes, membership, join tokens and content digests.
 
+use std::time::Duration;
+
 use data_encoding::HEXLOWER;
 use ratoon_core::{FEATURES, admin};
 use ratoon_model::limits;
@@ -11,9 +13,9 @@ use super::Services;
 use crate::grpc::Cluster;
 use crate::pipeline::Caller;
 
-const TOKEN_TTL_MS_DEFAULT: u64 = 3600 * 1000;
+const TOKEN_TTL_DEFAULT: Duration = Duration::from_hours(1);
 /// Time after a rotation in which client certificates of the previous CA may stay in use.
-const ROTATION_GRACE_MS_MAX: u64 = 30 * 24 * 3_600_000;
+const ROTATION_GRACE_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// Validates a node id; 0 means that the caller set none.
 pub(super) fn node(id: u64) -> Result<NodeId, Failure> {
@@ -25,13 +27,13 @@ pub(super) fn node(id: u64) -> Result<NodeId, Failure> {
 }
 
 /// Validates the lifetime of a join token.
-pub(super) fn token_ttl(ttl_ms: u64) -> Result<u64, Failure> {
-    match ttl_ms {
-        0 => Ok(TOKEN_TTL_MS_DEFAULT),
-        ms if ms <= limits::TOKEN_TTL_MS_MAX => Ok(ms),
-        ms => Err(Failure::new(
+pub(super) fn token_ttl(ttl_ms: u64) -> Result<Duration, Failure> {
+    match Duration::from_millis(ttl_ms) {
+        Duration::ZERO => Ok(TOKEN_TTL_DEFAULT),
+        ttl if ttl <= limits::TOKEN_TTL_MAX => Ok(ttl),
+        _ => Err(Failure::new(
             Code::InvalidArgument,
-            format!("ttl_ms is {ms}, the limit is {}", limits::TOKEN_TTL_MS_MAX),
+            format!("ttl_ms is {ttl_ms}, the limit is {}", limits::TOKEN_TTL_MAX.as_millis()),
         )
         .hint("a token is valid for at most 7 days")),
     }
@@ -57,10 +59,10 @@ impl Cluster for Services {
         client: Caller,
         request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, Failure> {
-        let ttl_ms = token_ttl(request.ttl_ms)?;
+        let ttl = token_ttl(request.ttl_ms)?;
         let created = self
             .handle
-            .create_token(&client, client.session, ttl_ms, request.learner, request.host)
+            .create_token(&client, client.session, ttl, request.learner, request.host)
             .await;
         let (token, expires_unix_ms) = created?;
         Ok(CreateTokenResponse {
@@ -158,11 +160,11 @@ impl Cluster for Services {
         client: Caller,
         request: RotateAuthorityRequest,
     ) -> Result<RotateAuthorityResponse, Failure> {
-        let grace_ms = request.grace_ms;
-        if grace_ms > ROTATION_GRACE_MS_MAX {
+        let grace = Duration::from_millis(request.grace_ms);
+        if grace > ROTATION_GRACE_MAX {
             return Err(Failure::new(Code::InvalidArgument, "the grace period is at most 30 days"));
         }
-        Ok(self.handle.rotate_authority(&client, client.session, grace_ms).await?)
+        Ok(self.handle.rotate_authority(&client, client.session, grace).await?)
     }
 
     async fn finalize_upgrade(
@@ -188,13 +190,15 @@ impl Cluster for Services {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use ratoon_api::parse::milliseconds;
+
     use super::*;
 
     #[test]
     fn a_token_is_valid_for_an_hour_by_default_and_a_week_at_most() {
-        assert_eq!(token_ttl(0).unwrap(), TOKEN_TTL_MS_DEFAULT);
-        assert_eq!(token_ttl(limits::TOKEN_TTL_MS_MAX).unwrap(), limits::TOKEN_TTL_MS_MAX);
-        let failure = token_ttl(limits::TOKEN_TTL_MS_MAX + 1).unwrap_err();
+        assert_eq!(token_ttl(0).unwrap(), TOKEN_TTL_DEFAULT);
+        assert_eq!(token_ttl(milliseconds(limits::TOKEN_TTL_MAX)).unwrap(), limits::TOKEN_TTL_MAX);
+        let failure = token_ttl(milliseconds(limits::TOKEN_TTL_MAX) + 1).unwrap_err();
         assert_eq!(failure.code, Code::InvalidArgument);
     }
 

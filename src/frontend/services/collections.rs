@@ -171,7 +171,7 @@ impl Collections for Services {
             found.collection.iter_mut().for_each(|collection| conceal(client, collection));
             found.lineage.iter_mut().for_each(|origin| conceal_origin(client, origin));
             found.clones.retain(|clone| may_see(client, Some(clone)));
-            let now_unix_ms = state.now.unix_ms;
+            let now_unix_ms = state.now.unix.as_millis();
             Ok::<_, RequestError>(DescribeCollectionResponse { now_unix_ms, ..found })
         };
         let (found, index) = self.read(client, request.consistency, reading).await?;

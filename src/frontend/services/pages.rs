@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::files::{corrupt_content, digest_from, pieces};
 use ratoon_core::features::mirrors::messages::PageRequest;
 use ratoon_core::features::mirrors::{
@@ -12,7 +13,7 @@ use ratoon_core::features::mirrors::{
 };
 use ratoon_model::limits::{
     ANSWERS_AHEAD_MAX, ANSWERS_BEGUN_MAX, PACKED_PAGES_BYTES_MAX, PIECE_BYTES,
-    REPLICATION_HEARTBEAT_MS,
+    REPLICATION_HEARTBEAT,
 };
 use ratoon_model::proto::decode_bounded;
 use ratoon_model::proto::v1::*;
@@ -42,7 +43,7 @@ struct Packed {
     digest: Digest,
     bytes: Bytes,
     offset: usize,
-    waited_ms: u64,
+    waited: Duration,
     following: Option<Asked>,
     memory: Option<Units>,
 }
@@ -172,20 +173,21 @@ impl Source {
         self.client.budget.reserve_read().await;
         let bytes = self.answers.kept(digest);
         let memory = self.client.budget.keep_read(bytes.len())?;
-        let packed = Packed { digest, bytes, offset, waited_ms: 0, following: None, memory };
+        let packed =
+            Packed { digest, bytes, offset, waited: Duration::ZERO, following: None, memory };
         Ok(Some(packed).filter(|packed| offset < packed.bytes.len()))
     }
 
     /// Waits for a change if the response would only be a heartbeat.
     async fn read(&self, asked: Asked, mut consistency: Consistency) -> Result<Packed, Failure> {
         let Services { handle, reads, .. } = &self.service;
-        let mut poll = Poll::new(Duration::from_millis(REPLICATION_HEARTBEAT_MS));
+        let mut poll = Poll::new(REPLICATION_HEARTBEAT);
         let mut is_due = false;
         loop {
             // The mirror computes its lag from the time at which the pages were the newest state.
-            let waited_ms = match consistency {
-                Consistency::Linearizable => self.arrived.elapsed().as_millis() as u64,
-                Consistency::Stale { .. } => 0,
+            let waited = match consistency {
+                Consistency::Linearizable => self.arrived.elapsed(),
+                Consistency::Stale { .. } => Duration::ZERO,
             };
 
             let Asked { request, answers_ahead } = asked.clone();
@@ -212,7 +214,7 @@ impl Source {
                 if bytes.len() > PIECE_BYTES {
                     self.answers.keep(digest, &bytes);
                 }
-                return Ok(Packed { digest, bytes, offset: 0, waited_ms, following, memory });
+                return Ok(Packed { digest, bytes, offset: 0, waited, following, memory });
             }
 
             self.client.budget.release_read();
@@ -225,7 +227,7 @@ impl Source {
         &self,
         packed: Packed,
     ) -> impl Stream<Item = Result<ReadPagesResponse, Failure>> + Send + use<> {
-        let Packed { digest, bytes, offset, waited_ms, following, memory } = packed;
+        let Packed { digest, bytes, offset, waited, following, memory } = packed;
         let host = self.service.handle.host();
         let answers = self.answers.clone();
         let is_followed = following.is_some();
@@ -235,7 +237,11 @@ impl Source {
             answers.renew(digest);
             async move {
                 host.throttle(piece.data.len()).await;
-                Ok(ReadPagesResponse { piece: Some(piece), waited_ms, is_followed })
+                Ok(ReadPagesResponse {
+                    piece: Some(piece),
+                    waited_ms: milliseconds(waited),
+                    is_followed,
+                })
             }
         })
     }

@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_core::features::files::{Assembly, Chunk, Partials, Piece, digest_from};
 use ratoon_model::limits::{
-    API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MS_MAX, PIECE_BYTES,
+    API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX, PACK_BYTES_MAX, PARTIAL_IDLE_MAX, PIECE_BYTES,
 };
 use ratoon_model::proto::v1::{self, PushState, Receipt};
 use ratoon_model::types::{Code, Digest, Failure, Name, Scope};
@@ -30,7 +30,7 @@ const MESSAGE_TIME_MAX: Duration = API_REQUEST_TIMEOUT.saturating_mul(5);
 /// The interval between receipts. A client that receives nothing for five seconds sends a ping,
 /// which would wait behind its pieces.
 const RECEIPT_EVERY: Duration = Duration::from_secs(1);
-const EXPIRE_EVERY: Duration = Duration::from_millis(PARTIAL_IDLE_MS_MAX / 10);
+const EXPIRE_EVERY: Duration = PARTIAL_IDLE_MAX.checked_div(10).expect("not zero");
 
 /// The incomplete content of all clients of this node.
 #[derive(Clone)]
@@ -81,7 +81,7 @@ impl NodePartials {
     /// Frees the memory of abandoned transfers.
     pub(super) async fn expire_until(self, shutdown: CancellationToken) {
         while shutdown.run_until_cancelled(sleep(EXPIRE_EVERY)).await.is_some() {
-            self.lock().expire(self.now_ms());
+            self.lock().expire(self.elapsed());
         }
     }
 
@@ -94,8 +94,8 @@ impl NodePartials {
         ClientPartials { node: self.clone(), client: client.clone(), purpose }
     }
 
-    fn now_ms(&self) -> u64 {
-        self.began.elapsed().as_millis() as u64
+    fn elapsed(&self) -> Duration {
+        self.began.elapsed()
     }
 
     fn lock(&self) -> MutexGuard<'_, Partials<Name>> {
@@ -113,7 +113,7 @@ impl ClientPartials {
     pub(super) fn keep(&self, digest: Digest, content: &[u8]) {
         let key = self.key(digest);
         let content = content.to_vec();
-        self.node.lock().keep(&self.client, key, content, self.node.now_ms());
+        self.node.lock().keep(&self.client, key, content, self.node.elapsed());
     }
 
     /// Returns the bytes that are kept for a digest; empty if they are gone.
@@ -122,7 +122,7 @@ impl ClientPartials {
     }
 
     pub(super) fn renew(&self, digest: Digest) {
-        self.node.lock().renew(&self.client, &self.key(digest), self.node.now_ms());
+        self.node.lock().renew(&self.client, &self.key(digest), self.node.elapsed());
     }
 
     fn key(&self, digest: Digest) -> Digest {
@@ -161,7 +161,7 @@ impl Incoming {
             self.admit(&piece)?;
         }
         let ClientPartials { node, client, .. } = &self.partials;
-        let content = self.assembly.add(&mut node.lock(), client, piece, node.now_ms())?;
+        let content = self.assembly.add(&mut node.lock(), client, piece, node.elapsed())?;
         self.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(content.map(|content| (digest, content)))
     }
@@ -174,7 +174,7 @@ impl Incoming {
         let bytes = chunk.bytes.slice(..size.saturating_sub(1));
         let piece = Piece { digest: self.partials.key(digest), size, offset: 0, bytes };
         // Without it, the client sends the chunk again.
-        let _kept = node.lock().add(client, piece, node.now_ms());
+        let _kept = node.lock().add(client, piece, node.elapsed());
     }
 
     /// Fails unless the last content is complete.

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::grpc::Messages;
 use crate::pipeline::{Caller, blocking};
 
-const POLL_PAUSES: Backoff = Backoff::new(2, 100);
+const POLL_PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
 /// Waits for new entries until a heartbeat is due. It backs off, so that an idle watch costs little
 /// while other collections are written.
@@ -31,7 +31,7 @@ impl Poll {
 
     /// Waits for an entry after `index`. False: the heartbeat is due.
     pub(super) async fn wait(&mut self, reads: &Reads, index: Index) -> bool {
-        sleep(Duration::from_millis(self.pauses.next_ms())).await;
+        sleep(self.pauses.next_pause()).await;
         let applied = reads.handle.wait_for(Consistency::Stale { min_index: index + 1 });
         matches!(timeout_at(self.due, applied).await, Ok(Ok(()))) && Instant::now() < self.due
     }

@@ -10,11 +10,12 @@
 //! latest events of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ratoon_api::limits::SHARED_EVENTS_MAX;
 use ratoon_model::limits::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
 use ratoon_model::proto::v1::{ClusterEvent, NodeStatus, Transfer};
-use ratoon_model::types::{ConditionCode, NodeId, Severity, ShownDuration};
+use ratoon_model::types::{ConditionCode, NodeId, Severity, ShownDuration, UnixTime};
 
 use super::tracker::Change;
 use super::{is_current, node_name, seconds};
@@ -40,7 +41,7 @@ pub struct Events {
 impl Events {
     /// Restores the events that the previous process saved, and records the start of this process.
     /// Call it once for each process.
-    pub fn start(&mut self, saved: Vec<ClusterEvent>, status: &NodeStatus, now_unix_ms: u64) {
+    pub fn start(&mut self, saved: Vec<ClusterEvent>, status: &NodeStatus, now: UnixTime) {
         let (own, copies): (Vec<_>, Vec<_>) =
             saved.into_iter().partition(|event| event.node == status.id);
         let received = std::mem::replace(&mut self.copies, copies);
@@ -55,8 +56,8 @@ impl Events {
         let noticed = std::mem::replace(&mut self.recent, own);
         let name = node_name(status.id);
         let message = format!("{name} has {verb}, with version {}", status.version);
-        let unix_ms = now_unix_ms.saturating_sub(status.uptime_ms);
-        let mut started = event(status, unix_ms, "started", name, message);
+        let at = now - Duration::from_millis(status.uptime_ms);
+        let mut started = event(status, at, "started", name, message);
         started.set_severity(severity);
         self.add(started);
         noticed.into_iter().for_each(|event| self.add(event));
@@ -64,25 +65,25 @@ impl Events {
 
     /// Returns the events to save at the end of a graceful shutdown. Returns `None` if the events
     /// of the previous process have not been loaded yet.
-    pub fn stop(&mut self, node: NodeId, now_unix_ms: u64) -> Option<Vec<ClusterEvent>> {
+    pub fn stop(&mut self, node: NodeId, now: UnixTime) -> Option<Vec<ClusterEvent>> {
         if !self.has_started {
             return None;
         }
         let name = node_name(node.0);
         let status = NodeStatus { id: node.0, ..NodeStatus::default() };
-        self.add(event(&status, now_unix_ms, STOPPED, name.clone(), format!("{name} has stopped")));
+        self.add(event(&status, now, STOPPED, name.clone(), format!("{name} has stopped")));
         self.take_unsaved()
     }
 
     /// Records the elections, changes of voters and transfers that a status shows. Statuses must be
     /// passed in the order in which they were taken.
-    pub fn observe(&mut self, status: &NodeStatus, now_unix_ms: u64) {
+    pub fn observe(&mut self, status: &NodeStatus, now: UnixTime) {
         if status.leader != 0 {
             let subject = format!("term {}", status.term);
             let message = format!("node {} is the leader in {subject}", status.leader);
-            self.add_once(event(status, now_unix_ms, ELECTED, subject, message));
+            self.add_once(event(status, now, ELECTED, subject, message));
         }
-        self.observe_voters(status, now_unix_ms);
+        self.observe_voters(status, now);
         for transfer in &status.transfers {
             self.observe_transfer(status, transfer);
         }
@@ -90,7 +91,7 @@ impl Events {
 
     /// Records which voters were added or removed. A node that is catching up records nothing,
     /// because it would report old changes as new.
-    fn observe_voters(&mut self, status: &NodeStatus, now_unix_ms: u64) {
+    fn observe_voters(&mut self, status: &NodeStatus, now: UnixTime) {
         let earlier = self.voters.take();
         if !is_current(status) {
             return;
@@ -103,7 +104,7 @@ impl Events {
             } else {
                 ("voter_removed", format!("{name} has left the voters"))
             };
-            self.add(event(status, now_unix_ms, kind, name, message));
+            self.add(event(status, now, kind, name, message));
         }
         self.voters = Some(voters);
     }
@@ -115,7 +116,7 @@ impl Events {
         let message = format!("{name} pulls a snapshot");
         self.add_once(event(
             status,
-            transfer.started_unix_ms,
+            UnixTime::from_millis(transfer.started_unix_ms),
             "transfer_began",
             subject.clone(),
             message,
@@ -123,20 +124,26 @@ impl Events {
         if transfer.finished_unix_ms == 0 {
             return;
         }
-        let took =
-            ShownDuration(transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms));
+        let took = ShownDuration(Duration::from_millis(
+            transfer.finished_unix_ms.saturating_sub(transfer.started_unix_ms),
+        ));
         let (result, severity) = match transfer.failure.as_str() {
             "" => (transfer.state.to_lowercase(), Severity::Notice),
             failure => (format!("failed, {failure}"), Severity::Warning),
         };
         let message = format!("the transfer to {name} has ended after {took}: {result}");
-        let mut ended =
-            event(status, transfer.finished_unix_ms, "transfer_ended", subject, message);
+        let mut ended = event(
+            status,
+            UnixTime::from_millis(transfer.finished_unix_ms),
+            "transfer_ended",
+            subject,
+            message,
+        );
         ended.set_severity(severity);
         self.add_once(ended);
     }
 
-    pub(super) fn note_change(&mut self, status: &NodeStatus, now_unix_ms: u64, change: &Change) {
+    pub(super) fn note_change(&mut self, status: &NodeStatus, now: UnixTime, change: &Change) {
         let (Change::Began(condition) | Change::Ended(condition)) = change;
         // After a crash, a node begins with an older state, and replays its log. That state is no outage.
         if condition.code == ConditionCode::DataOld.as_str() && condition.age_ms > status.uptime_ms
@@ -147,11 +154,14 @@ impl Events {
         self.add(match change {
             Change::Began(_) => ClusterEvent {
                 severity: condition.severity,
-                ..event(status, now_unix_ms, "condition_began", subject, condition.message.clone())
+                ..event(status, now, "condition_began", subject, condition.message.clone())
             },
             Change::Ended(_) => {
-                let message = format!("ended after {}: {subject}", seconds(condition.age_ms));
-                event(status, now_unix_ms, "condition_ended", subject, message)
+                let message = format!(
+                    "ended after {}: {subject}",
+                    seconds(Duration::from_millis(condition.age_ms))
+                );
+                event(status, now, "condition_ended", subject, message)
             }
         });
     }
@@ -209,13 +219,13 @@ impl Events {
 
 fn event(
     status: &NodeStatus,
-    unix_ms: u64,
+    at: UnixTime,
     kind: &str,
     subject: String,
     message: String,
 ) -> ClusterEvent {
     bounded(ClusterEvent {
-        unix_ms,
+        unix_ms: at.as_millis(),
         node: status.id,
         kind: kind.to_owned(),
         subject,
@@ -285,10 +295,10 @@ mod tests {
         let mut saved = Vec::new();
         for now_ms in [10, 20] {
             let mut events = Events::default();
-            events.start(saved, &status, now_ms);
-            events.observe(&status, now_ms);
+            events.start(saved, &status, UnixTime::from_millis(now_ms));
+            events.observe(&status, UnixTime::from_millis(now_ms));
             saved = events.take_unsaved().unwrap_or_default();
-            events.observe(&status, now_ms + 1);
+            events.observe(&status, UnixTime::from_millis(now_ms + 1));
             assert_eq!(events.take_unsaved(), None);
         }
         let expected = [
@@ -306,22 +316,25 @@ mod tests {
         let status = status(2, 1, &[]);
         let start = |saved| {
             let mut events = Events::default();
-            events.start(saved, &status, 1);
+            events.start(saved, &status, UnixTime::from_millis(1));
             let is_after_crash = events.recent.iter().any(|event| event.message.contains("crash"));
             (events, is_after_crash)
         };
         let (mut first, is_after_crash) = start(Vec::new());
         assert!(!is_after_crash && start(first.list()).1);
-        assert!(!start(first.stop(NodeId(2), 2).unwrap_or_default()).1);
-        assert_eq!(Events::default().stop(NodeId(2), 2), None);
+        assert!(!start(first.stop(NodeId(2), UnixTime::from_millis(2)).unwrap_or_default()).1);
+        assert_eq!(Events::default().stop(NodeId(2), UnixTime::from_millis(2)), None);
     }
 
     #[test]
     fn only_a_node_that_is_up_to_date_reports_changes_of_the_voters() {
         let mut events = Events::default();
-        events.observe(&NodeStatus { data_age_ms: Some(60_000), ..status(2, 1, &[1]) }, 1);
-        events.observe(&status(2, 1, &[1, 2]), 2);
-        events.observe(&status(2, 1, &[1, 3]), 3);
+        events.observe(
+            &NodeStatus { data_age_ms: Some(60_000), ..status(2, 1, &[1]) },
+            UnixTime::from_millis(1),
+        );
+        events.observe(&status(2, 1, &[1, 2]), UnixTime::from_millis(2));
+        events.observe(&status(2, 1, &[1, 3]), UnixTime::from_millis(3));
         let expected = ["elected term 1", "voter_removed node 2", "voter_added node 3"];
         assert_eq!(subjects(&events.list()), expected);
     }
@@ -330,25 +343,24 @@ mod tests {
     fn the_number_and_the_size_of_events_are_bounded() {
         let mut events = Events::default();
         for term in 1..=2 * EVENTS_MAX as u64 {
-            events.observe(&status(1, term, &[1]), term);
+            events.observe(&status(1, term, &[1]), UnixTime::from_millis(term));
         }
         assert_eq!((events.list().len(), events.list()[0].unix_ms), (EVENTS_MAX, 101));
-        let long = event(&status(1, 1, &[]), 0, "", "é".repeat(999), "é".repeat(999));
+        let long = event(&status(1, 1, &[]), UnixTime::ZERO, "", "é".repeat(999), "é".repeat(999));
         assert!(long.subject.len().max(long.message.len()) <= EVENT_TEXT_BYTES_MAX);
     }
 
     #[test]
     fn an_event_of_several_nodes_appears_once_and_a_repeated_one_again() {
-        let at = |node, unix_ms, kind| {
-            event(&status(node, 1, &[]), unix_ms, kind, "x".to_owned(), String::new())
-        };
+        let at =
+            |node, at, kind| event(&status(node, 1, &[]), at, kind, "x".to_owned(), String::new());
         let merged = merge_events(vec![
-            at(2, 1_500, "condition_began"),
-            at(1, 1_000, "condition_began"),
-            at(1, 5_000, "condition_began"),
-            at(3, 60_000, "condition_began"),
-            at(1, 2_000, ELECTED),
-            at(4, 90_000, ELECTED),
+            at(2, UnixTime::from_millis(1_500), "condition_began"),
+            at(1, UnixTime::from_millis(1_000), "condition_began"),
+            at(1, UnixTime::from_millis(5_000), "condition_began"),
+            at(3, UnixTime::from_millis(60_000), "condition_began"),
+            at(1, UnixTime::from_millis(2_000), ELECTED),
+            at(4, UnixTime::from_millis(90_000), ELECTED),
         ]);
         let times: Vec<u64> = merged.iter().map(|event| event.unix_ms).collect();
         assert_eq!(times, [1_000, 2_000, 5_000, 60_000]);
@@ -357,17 +369,17 @@ mod tests {
     #[test]
     fn the_events_of_a_node_survive_it_and_a_restart_of_the_survivor_and_appear_once() {
         let mut dead = Events::default();
-        dead.start(Vec::new(), &status(3, 1, &[]), 1);
+        dead.start(Vec::new(), &status(3, 1, &[]), UnixTime::from_millis(1));
         let mut survivor = Events::default();
         survivor.keep_copy(NodeId(3), dead.latest());
-        survivor.start(Vec::new(), &status(1, 1, &[]), 2);
+        survivor.start(Vec::new(), &status(1, 1, &[]), UnixTime::from_millis(2));
         survivor.keep_copy(NodeId(3), dead.latest());
         let expected = ["started node 3", "started node 1"];
         assert_eq!(subjects(&survivor.list()), expected);
         assert_eq!(subjects(&merge_events([survivor.list(), dead.list()].concat())), expected);
 
         let mut restarted = Events::default();
-        restarted.start(survivor.list(), &status(1, 1, &[]), 3);
+        restarted.start(survivor.list(), &status(1, 1, &[]), UnixTime::from_millis(3));
         assert_eq!(subjects(&restarted.list())[0], "started node 3");
         assert_eq!(
             subjects(&restarted.latest()),
@@ -380,7 +392,8 @@ mod tests {
     #[test]
     fn copies_are_bounded_and_a_busy_node_does_not_evict_those_of_a_dead_one() {
         let latest = |node| {
-            let event = event(&status(node, 1, &[]), 0, ELECTED, String::new(), String::new());
+            let event =
+                event(&status(node, 1, &[]), UnixTime::ZERO, ELECTED, String::new(), String::new());
             vec![event; SHARED_EVENTS_MAX]
         };
         let mut events = Events::default();

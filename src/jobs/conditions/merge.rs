@@ -2,15 +2,17 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use ratoon_model::limits::{CHANNEL_DOWN_MS, HANDSHAKE_TIMEOUT};
+use ratoon_api::parse::milliseconds;
+use ratoon_model::limits::{CHANNEL_DOWN_AFTER, HANDSHAKE_TIMEOUT};
 use ratoon_model::proto::v1::{HealthCondition, NodeStatus, StatusResponse};
 use ratoon_model::types::ConditionCode;
 
 use super::{advice, node, node_name};
 
 /// How long a node counts as starting. Within this time, the other nodes have connected to it.
-const STARTING_MS: u64 = HANDSHAKE_TIMEOUT.as_millis() as u64 + CHANNEL_DOWN_MS;
+const START_TIME: Duration = HANDSHAKE_TIMEOUT.saturating_add(CHANNEL_DOWN_AFTER);
 
 /// Returns the health conditions of the whole cluster, the most severe first. Each appears once,
 /// as the node that has seen it longest reports it. An undecided report counts only if there is no
@@ -63,11 +65,12 @@ fn seen_by_caller(status: &StatusResponse) -> impl Iterator<Item = HealthConditi
             found.push(node::unreachable(witness, silent.id, &evidence));
         }
     }
-    found.into_iter().map(|finding| finding.condition(0))
+    found.into_iter().map(|finding| finding.condition(Duration::ZERO))
 }
 
 fn is_about_starting_node(condition: &HealthCondition, nodes: &[NodeStatus]) -> bool {
-    let mut starting = nodes.iter().filter(|node| node.reachable && node.uptime_ms <= STARTING_MS);
+    let mut starting =
+        nodes.iter().filter(|node| node.reachable && node.uptime_ms <= milliseconds(START_TIME));
     condition.code == ConditionCode::NodeUnreachable.as_str()
         && starting.any(|node| node_name(node.id) == condition.subject)
 }
@@ -78,8 +81,8 @@ mod tests {
     use crate::conditions::Finding;
 
     fn node(id: u64, conditions: &[(ConditionCode, &str, u64)]) -> NodeStatus {
-        let condition = |(code, subject, age_ms): &(ConditionCode, &str, u64)| {
-            Finding::new(*code, subject, String::new()).condition(*age_ms)
+        let condition = |(code, subject, age): &(ConditionCode, &str, u64)| {
+            Finding::new(*code, subject, String::new()).condition(Duration::from_millis(*age))
         };
         NodeStatus {
             id,

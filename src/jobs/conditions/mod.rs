@@ -18,10 +18,13 @@ mod merge;
 mod node;
 mod tracker;
 
+use std::time::Duration;
+
 use parking_lot::{Mutex, MutexGuard};
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, HealthCondition};
-use ratoon_model::types::{CommitTime, ConditionCode, Now, Severity, ShownDuration};
+use ratoon_model::types::{CommitTime, ConditionCode, Instant, Now, Severity, ShownDuration};
 use slog::Logger;
 
 use self::tracker::{Change, Tracker};
@@ -33,7 +36,7 @@ pub use merge::of_cluster;
 
 /// A node whose data is older than this reports that fact, and does not evaluate the cluster's
 /// health from its stale state.
-const DATA_AGE_MS_MAX: u64 = 10_000;
+const DATA_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A problem that a health rule sees right now. It becomes a health condition if it persists.
 #[derive(Clone, PartialEq, Debug)]
@@ -43,7 +46,7 @@ pub struct Finding {
     pub message: String,
     advice: String,
     /// For how long the finding is already known to have been true.
-    age_ms: u64,
+    age: Duration,
     /// A counter of progress. While it changes, the finding is not a problem: its grace period
     /// restarts.
     progress: u64,
@@ -52,7 +55,14 @@ pub struct Finding {
 impl Finding {
     pub fn new(code: ConditionCode, subject: impl ToString, message: String) -> Finding {
         let advice = code.advice().to_owned();
-        Finding { code, subject: subject.to_string(), message, advice, age_ms: 0, progress: 0 }
+        Finding {
+            code,
+            subject: subject.to_string(),
+            message,
+            advice,
+            age: Duration::ZERO,
+            progress: 0,
+        }
     }
 
     /// Replaces the advice of the code, unless `advice` is empty.
@@ -60,22 +70,22 @@ impl Finding {
         if advice.is_empty() { self } else { Finding { advice: advice.to_owned(), ..self } }
     }
 
-    pub fn aged(self, age_ms: u64) -> Finding {
-        Finding { age_ms, ..self }
+    pub fn aged(self, age: Duration) -> Finding {
+        Finding { age, ..self }
     }
 
     pub fn unless_changing(self, progress: u64) -> Finding {
         Finding { progress, ..self }
     }
 
-    fn condition(&self, age_ms: u64) -> HealthCondition {
+    fn condition(&self, age: Duration) -> HealthCondition {
         HealthCondition {
             code: self.code.as_str().to_owned(),
             severity: self.code.severity().into(),
             subject: self.subject.clone(),
             message: self.message.clone(),
             advice: self.advice.clone(),
-            age_ms,
+            age_ms: milliseconds(age),
         }
     }
 }
@@ -88,8 +98,8 @@ pub struct Observation<'a> {
     pub notes: &'a Notes,
     pub local_time: Now,
     pub now: CommitTime,
-    /// See `ScrubOptions::every_ms`.
-    pub scrub_every_ms: u64,
+    /// See `ScrubOptions::every`.
+    pub scrub_every: Duration,
 }
 
 /// The health conditions that one node reports, and its recent events.
@@ -114,7 +124,7 @@ impl Conditions {
         rules: &[&dyn HealthRules],
         logger: &Logger,
     ) -> Vec<HealthCondition> {
-        let now_ms = observation.local_time.monotonic_ms;
+        let now = observation.local_time.instant;
         let status = observation.status;
         let mut of_node = node::findings(status, observation.local_time);
         of_node.extend(rules.iter().flat_map(|rules| rules.findings_of_node(observation)));
@@ -126,20 +136,20 @@ impl Conditions {
 
         let mut trackers = self.trackers.lock();
         let mut changes =
-            trackers.of_node.update(now_ms, of_node, |earlier| node::is_undecided(status, earlier));
+            trackers.of_node.update(now, of_node, |earlier| node::is_undecided(status, earlier));
         changes.extend(match of_cluster {
-            Some((view, found)) => trackers.of_cluster.update(now_ms, found, |earlier| {
+            Some((view, found)) => trackers.of_cluster.update(now, found, |earlier| {
                 rules.iter().any(|it| it.is_undecided(view, observation, earlier).unwrap_or(true))
             }),
-            None => trackers.of_cluster.update(now_ms, Vec::new(), |_| true),
+            None => trackers.of_cluster.update(now, Vec::new(), |_| true),
         });
 
         for change in &changes {
             log(logger, change);
-            self.events().note_change(status, observation.local_time.unix_ms, change);
+            self.events().note_change(status, observation.local_time.unix, change);
         }
         drop(trackers);
-        self.list(now_ms)
+        self.list(now)
     }
 
     pub fn events(&self) -> MutexGuard<'_, Events> {
@@ -147,9 +157,9 @@ impl Conditions {
     }
 
     /// Returns the health conditions as of the last update.
-    pub fn list(&self, now_ms: u64) -> Vec<HealthCondition> {
+    pub fn list(&self, now: Instant) -> Vec<HealthCondition> {
         let trackers = self.trackers.lock();
-        trackers.of_node.conditions(now_ms).chain(trackers.of_cluster.conditions(now_ms)).collect()
+        trackers.of_node.conditions(now).chain(trackers.of_cluster.conditions(now)).collect()
     }
 }
 
@@ -161,7 +171,7 @@ fn log(logger: &Logger, change: &Change) {
     let HealthCondition { message, advice, age_ms, .. } = condition;
     match (change, condition.severity()) {
         (Change::Ended(_), _) => {
-            slog::info!(logger, "a condition has ended"; "after" => %seconds(*age_ms))
+            slog::info!(logger, "a condition has ended"; "after" => %seconds(Duration::from_millis(*age_ms)))
         }
         (Change::Began(_), Severity::Notice) => {
             slog::info!(logger, "{message}"; "advice" => advice)
@@ -174,12 +184,12 @@ fn log(logger: &Logger, change: &Change) {
 
 /// Whether the node has a state, and was up to date recently.
 fn is_current(status: &v1::NodeStatus) -> bool {
-    status.data_age_ms.is_some_and(|age_ms| age_ms <= DATA_AGE_MS_MAX)
+    status.data_age_ms.is_some_and(|age_ms| age_ms <= milliseconds(DATA_AGE_MAX))
 }
 
 /// Rounds a duration down to whole seconds, for display.
-pub fn seconds(ms: u64) -> ShownDuration {
-    ShownDuration(ms / 1_000 * 1_000)
+pub fn seconds(duration: Duration) -> ShownDuration {
+    ShownDuration(Duration::from_secs(duration.as_secs()))
 }
 
 /// The subject of all conditions about one node, whichever node reports them.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use ratoon_model::limits::SLOW_SYNC;
 use ratoon_model::proto::v1::peer_channel::{Kind, State};
 use ratoon_model::proto::v1::{self, Addresses, NodeRole, NodeStatus, PeerChannel};
-use ratoon_model::types::{ConditionCode as Code, Now, ShownSize, ShownTime};
+use ratoon_model::types::{ConditionCode as Code, Now, ShownSize, ShownTime, UnixTime};
 
-use super::{DATA_AGE_MS_MAX, Finding, advice, is_current, node_name, seconds};
+use super::{DATA_AGE_MAX, Finding, advice, is_current, node_name, seconds};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const LOSS_MAX: f64 = 0.03;
@@ -31,7 +31,7 @@ pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     node.requests();
     node.catching_up();
     node.clock();
-    node.certificates(now.unix_ms);
+    node.certificates(now.unix);
     node.integrity();
     node.upgrade();
     node.jobs();
@@ -292,12 +292,13 @@ impl Node<'_> {
 
     fn catching_up(&mut self) {
         let status = self.status;
-        if let Some(age_ms) = status.data_age_ms.filter(|age_ms| *age_ms > DATA_AGE_MS_MAX) {
+        let age = status.data_age_ms.map(Duration::from_millis);
+        if let Some(age) = age.filter(|age| *age > DATA_AGE_MAX) {
             let old = self.own(
                 Code::DataOld,
-                format!("has old data: it was last up to date {} ago", seconds(age_ms)),
+                format!("has old data: it was last up to date {} ago", seconds(age)),
             );
-            self.found.push(old.aged(age_ms).advising(advice::data_old(status)));
+            self.found.push(old.aged(age).advising(advice::data_old(status)));
         }
 
         // A corrupt node gets its state from a repair.
@@ -333,7 +334,7 @@ impl Node<'_> {
                 Code::ClockWrong,
                 format!(
                     "has a wrong clock: it is {} {side} that of the cluster",
-                    seconds(clock_ahead_ms.unsigned_abs())
+                    seconds(Duration::from_millis(clock_ahead_ms.unsigned_abs()))
                 ),
             );
         }
@@ -343,7 +344,7 @@ impl Node<'_> {
             } else {
                 Code::ClockUnconfirmed
             };
-            let step = seconds(clock_unconfirmed_ms / 60_000 * 60_000);
+            let step = seconds(Duration::from_millis(clock_unconfirmed_ms / 60_000 * 60_000));
             let message = format!(
                 "the clock is {step} ahead of the time that the cluster has run; nothing expires because of it yet"
             );
@@ -351,13 +352,13 @@ impl Node<'_> {
         }
     }
 
-    fn certificates(&mut self, now_unix_ms: u64) {
+    fn certificates(&mut self, now: UnixTime) {
         for v1::CertificateFile { path, issued_unix_ms, expires_unix_ms } in
             &self.status.certificates
         {
             let notice_ms =
                 CERTIFICATE_NOTICE_MS.min(expires_unix_ms.saturating_sub(*issued_unix_ms) / 5);
-            let (code, verb) = match expires_unix_ms.checked_sub(now_unix_ms) {
+            let (code, verb) = match expires_unix_ms.checked_sub(now.as_millis()) {
                 None => (Code::CertificateExpired, "has expired"),
                 Some(left_ms) if left_ms < notice_ms => (Code::CertificateExpiring, "expires"),
                 Some(_) => continue,
@@ -411,29 +412,43 @@ impl Node<'_> {
             let has_own_condition = JOBS_WITH_CONDITIONS.contains(&&*job.name);
             let (problem, age_ms) = if job.overdue_step_ms > 0 {
                 (
-                    format!("has not finished its step after {}", seconds(job.overdue_step_ms)),
+                    format!(
+                        "has not finished its step after {}",
+                        seconds(Duration::from_millis(job.overdue_step_ms))
+                    ),
                     job.overdue_step_ms,
                 )
             } else if job.state() == v1::job::State::Failing && !has_own_condition {
                 let failure = job.failure.as_ref().map_or("", |failure| &failure.message);
-                (format!("has been failing for {}: {failure}", seconds(job.state_ms)), job.state_ms)
+                (
+                    format!(
+                        "has been failing for {}: {failure}",
+                        seconds(Duration::from_millis(job.state_ms))
+                    ),
+                    job.state_ms,
+                )
             } else {
                 continue;
             };
             let subject = format!("{}: the job {} {}", self.name, job.name, job.subject);
             let subject = subject.trim_end();
             let message = format!("{subject} {problem}");
-            self.found.push(Finding::new(Code::JobFailing, subject, message).aged(age_ms));
+            self.found.push(
+                Finding::new(Code::JobFailing, subject, message)
+                    .aged(Duration::from_millis(age_ms)),
+            );
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Instant;
+
     use super::*;
 
     const GIB: u64 = 1 << 30;
-    const NOW: Now = Now { monotonic_ms: 0, unix_ms: 100 * DAY_MS };
+    const NOW: Now = Now { instant: Instant::ZERO, unix: UnixTime::from_millis(100 * DAY_MS) };
 
     /// The healthy leader of three nodes, after a change.
     fn leader(change: impl FnOnce(&mut NodeStatus)) -> NodeStatus {

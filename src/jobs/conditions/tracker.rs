@@ -11,13 +11,14 @@
 //! An undecided condition stays in all lists, so that its alert does not resolve.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ratoon_model::proto::v1::HealthCondition;
-use ratoon_model::types::ConditionCode;
+use ratoon_model::types::{ConditionCode, Instant};
 
 use super::{Finding, advice};
 
-const LINGER_MS: u64 = 12_000;
+const LINGER: Duration = Duration::from_secs(12);
 
 #[derive(PartialEq, Debug)]
 pub(super) enum Change {
@@ -30,20 +31,20 @@ pub(super) struct Tracker(BTreeMap<(ConditionCode, String), Tracked>);
 
 struct Tracked {
     finding: Finding,
-    first_seen_ms: u64,
-    last_seen_ms: u64,
+    first_seen: Instant,
+    last_seen: Instant,
     is_condition: bool,
     is_undecided: bool,
 }
 
 impl Tracked {
-    fn age_ms(&self, now_ms: u64) -> u64 {
-        let known_ms = self.finding.age_ms.saturating_add(now_ms.saturating_sub(self.last_seen_ms));
-        known_ms.max(now_ms.saturating_sub(self.first_seen_ms))
+    fn age(&self, now: Instant) -> Duration {
+        let known = self.finding.age.saturating_add(now - self.last_seen);
+        known.max(now - self.first_seen)
     }
 
-    fn condition(&self, now_ms: u64) -> HealthCondition {
-        let mut condition = self.finding.condition(self.age_ms(now_ms));
+    fn condition(&self, now: Instant) -> HealthCondition {
+        let mut condition = self.finding.condition(self.age(now));
         if self.is_undecided {
             condition.message.insert_str(0, "last known: ");
             advice::UNDECIDED.clone_into(&mut condition.advice);
@@ -51,13 +52,13 @@ impl Tracked {
         condition
     }
 
-    fn has_ended(&self, now_ms: u64, found: Option<&Finding>) -> bool {
+    fn has_ended(&self, now: Instant, found: Option<&Finding>) -> bool {
         use ConditionCode::{ChannelLossy, CommitsSlow, DiskSlow};
         match found {
             Some(found) => found.progress != self.finding.progress,
             None if self.is_undecided => false,
             None if matches!(self.finding.code, ChannelLossy | CommitsSlow | DiskSlow) => {
-                self.last_seen_ms + LINGER_MS <= now_ms
+                self.last_seen + LINGER <= now
             }
             None => true,
         }
@@ -70,7 +71,7 @@ impl Tracker {
     /// `is_undecided` says whether an earlier finding may still be true although it is absent.
     pub fn update(
         &mut self,
-        now_ms: u64,
+        now: Instant,
         findings: Vec<Finding>,
         is_undecided: impl Fn(&Finding) -> bool,
     ) -> Vec<Change> {
@@ -86,37 +87,37 @@ impl Tracker {
                 && (hidden_by(*code).iter().any(is_found) || is_undecided(&tracked.finding));
         }
 
-        let ended = self.0.extract_if(.., |key, tracked| tracked.has_ended(now_ms, found.get(key)));
+        let ended = self.0.extract_if(.., |key, tracked| tracked.has_ended(now, found.get(key)));
         let ended = ended.filter(|(_, tracked)| tracked.is_condition);
         let mut changes: Vec<Change> =
-            ended.map(|(_, tracked)| Change::Ended(tracked.condition(now_ms))).collect();
+            ended.map(|(_, tracked)| Change::Ended(tracked.condition(now))).collect();
 
         for (key, finding) in found {
-            let (first_seen_ms, was_condition) = self
+            let (first_seen, was_condition) = self
                 .0
                 .get(&key)
-                .map_or((now_ms, false), |known| (known.first_seen_ms, known.is_condition));
+                .map_or((now, false), |known| (known.first_seen, known.is_condition));
             let mut tracked = Tracked {
                 finding,
-                first_seen_ms,
-                last_seen_ms: now_ms,
+                first_seen,
+                last_seen: now,
                 is_condition: was_condition,
                 is_undecided: false,
             };
-            if !was_condition && tracked.age_ms(now_ms) >= tracked.finding.code.grace_ms() {
+            if !was_condition && tracked.age(now) >= tracked.finding.code.grace() {
                 tracked.is_condition = true;
-                changes.push(Change::Began(tracked.condition(now_ms)));
+                changes.push(Change::Began(tracked.condition(now)));
             }
             self.0.insert(key, tracked);
         }
         changes
     }
 
-    pub fn conditions(&self, now_ms: u64) -> impl Iterator<Item = HealthCondition> {
+    pub fn conditions(&self, now: Instant) -> impl Iterator<Item = HealthCondition> {
         self.0
             .values()
             .filter(|tracked| tracked.is_condition)
-            .map(move |tracked| tracked.condition(now_ms))
+            .map(move |tracked| tracked.condition(now))
     }
 }
 
@@ -150,7 +151,12 @@ mod tests {
         let step = |(second, sign): (u64, char)| {
             let progress = sign.to_digit(10).unwrap_or(0).into();
             let found = sign.is_alphanumeric().then(|| finding.clone().unless_changing(progress));
-            match tracker.update(second * 1_000, Vec::from_iter(found), |_| sign == '?')[..] {
+            match tracker.update(
+                Instant::from_millis(second * 1_000),
+                Vec::from_iter(found),
+                |_| sign == '?',
+            )[..]
+            {
                 [] => '.',
                 [Change::Began(_)] => 'B',
                 [Change::Ended(_)] => 'E',
@@ -179,7 +185,13 @@ mod tests {
 
     #[test]
     fn a_restart_does_not_hide_what_is_known_to_be_old() {
-        assert_eq!(changes(&finding(ConditionCode::MirrorDisconnected).aged(30_000), "x."), "BE");
+        assert_eq!(
+            changes(
+                &finding(ConditionCode::MirrorDisconnected).aged(Duration::from_secs(30)),
+                "x."
+            ),
+            "BE"
+        );
     }
 
     #[test]
@@ -199,14 +211,17 @@ mod tests {
     #[test]
     fn a_condition_that_a_worse_one_hides_ends_with_that_one() {
         let mut tracker = Tracker::default();
-        tracker.update(0, vec![finding(ConditionCode::DiskFilling)], |_| false);
+        tracker.update(Instant::ZERO, vec![finding(ConditionCode::DiskFilling)], |_| false);
 
-        let changes = tracker.update(1, vec![finding(ConditionCode::DiskFull)], |_| false);
+        let changes =
+            tracker
+                .update(Instant::from_millis(1), vec![finding(ConditionCode::DiskFull)], |_| false);
         assert!(matches!(changes[..], [Change::Began(_)]), "{changes:?}");
-        let advised: Vec<_> = tracker.conditions(1).map(|condition| condition.advice).collect();
+        let advised: Vec<_> =
+            tracker.conditions(Instant::from_millis(1)).map(|condition| condition.advice).collect();
         assert_eq!(advised, [ConditionCode::DiskFull.advice(), advice::UNDECIDED]);
 
-        let changes = tracker.update(2, Vec::new(), |_| false);
+        let changes = tracker.update(Instant::from_millis(2), Vec::new(), |_| false);
         assert!(matches!(changes[..], [Change::Ended(_), Change::Ended(_)]), "{changes:?}");
     }
 }

@@ -18,20 +18,21 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, pending, select};
 use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::proto::v1::job::State;
 use ratoon_model::proto::{failure_to_proto, v1};
-use ratoon_model::types::{Code, Failure, Index, Now};
+use ratoon_model::types::{Code, Failure, Index, Instant, Now};
 use slog::{info, warn};
 
 use super::{Host, Priority};
 
 /// A step that takes longer than this is shown as working, whatever the previous step returned.
-const LONG_STEP_MS: u64 = 2_000;
+const VISIBLE_STEP: Duration = Duration::from_secs(2);
 /// Rate limit for logging: a job logs one failure per code in this period.
-const LOG_PERIOD_MS: u64 = 60_000;
+const LOG_PERIOD: Duration = Duration::from_mins(1);
 /// The polling interval while a node has no state. It is short, so that the network link does not
 /// sit idle once the state is there.
-const NOT_READY_MS: u64 = 50;
+const NOT_READY_PAUSE: Duration = Duration::from_millis(50);
 
 #[async_trait]
 pub trait Job: Send {
@@ -40,18 +41,18 @@ pub trait Job: Send {
 
     /// The backoff after consecutive failures.
     fn backoff(&self) -> Backoff {
-        Backoff::new(250, 10_000)
+        Backoff::new(Duration::from_millis(250), Duration::from_secs(10))
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum JobStep {
     Worked {
-        pause_ms: u64,
+        pause: Duration,
     },
     /// There was nothing to do.
     Idle {
-        pause_ms: u64,
+        pause: Duration,
     },
     Finished,
 }
@@ -141,9 +142,9 @@ struct Line {
     kind: &'static JobKind,
     subject: String,
     state: State,
-    since_ms: u64,
+    since: Instant,
     /// When the current step began; `None` during a pause.
-    step_began_ms: Option<u64>,
+    step_began: Option<Instant>,
     failures: u32,
     failure: Option<Failure>,
 }
@@ -151,10 +152,10 @@ struct Line {
 impl JobBoard {
     pub fn status(&self, now: Now) -> Vec<v1::Job> {
         let lines = self.0.lock();
-        lines.by_job.values().map(|line| line.status(now.monotonic_ms)).collect()
+        lines.by_job.values().map(|line| line.status(now.instant)).collect()
     }
 
-    fn add(&self, kind: &'static JobKind, subject: String, now_ms: u64) -> u64 {
+    fn add(&self, kind: &'static JobKind, subject: String, now: Instant) -> u64 {
         let mut lines = self.0.lock();
         lines.last_number += 1;
         let key = lines.last_number;
@@ -162,8 +163,8 @@ impl JobBoard {
             kind,
             subject,
             state: State::Idle,
-            since_ms: now_ms,
-            step_began_ms: None,
+            since: now,
+            step_began: None,
             failures: 0,
             failure: None,
         };
@@ -177,7 +178,7 @@ impl JobBoard {
 }
 
 impl Line {
-    fn end_step(&mut self, result: &Result<JobStep, Failure>, now_ms: u64) {
+    fn end_step(&mut self, result: &Result<JobStep, Failure>, now: Instant) {
         let state = match result {
             Ok(JobStep::Worked { .. }) => State::Working,
             Ok(JobStep::Idle { .. } | JobStep::Finished) => State::Idle,
@@ -186,29 +187,29 @@ impl Line {
         };
         if state != self.state {
             self.state = state;
-            self.since_ms = now_ms;
+            self.since = now;
         }
-        self.step_began_ms = None;
+        self.step_began = None;
         self.failures = if state == State::Failing { self.failures.saturating_add(1) } else { 0 };
         self.failure = result.as_ref().err().cloned();
     }
 
-    fn status(&self, now_ms: u64) -> v1::Job {
-        let long_step = self.step_began_ms.filter(|began_ms| began_ms + LONG_STEP_MS < now_ms);
-        let (state, since_ms) = match (self.state, long_step) {
-            (State::Idle | State::Waiting, Some(began_ms)) => (State::Working, began_ms),
-            _ => (self.state, self.since_ms),
+    fn status(&self, now: Instant) -> v1::Job {
+        let long_step = self.step_began.filter(|began| *began + VISIBLE_STEP < now);
+        let (state, since) = match (self.state, long_step) {
+            (State::Idle | State::Waiting, Some(began)) => (State::Working, began),
+            _ => (self.state, self.since),
         };
 
-        let step_ms = self.step_began_ms.map_or(0, |began_ms| now_ms.saturating_sub(began_ms));
+        let step_time = self.step_began.map_or(Duration::ZERO, |began| now - began);
         v1::Job {
             name: self.kind.name.to_owned(),
             subject: self.subject.clone(),
             state: state.into(),
-            state_ms: now_ms.saturating_sub(since_ms),
+            state_ms: milliseconds(now - since),
             failures: self.failures,
-            overdue_step_ms: if Duration::from_millis(step_ms) > self.kind.step_deadline {
-                step_ms
+            overdue_step_ms: if step_time > self.kind.step_deadline {
+                milliseconds(step_time)
             } else {
                 0
             },
@@ -231,14 +232,14 @@ pub struct Supervised<J> {
     job: J,
     backoff: Backoff,
     /// The pause before the next step, and what may end it early.
-    pause: Option<(u64, BoxFuture<'static, ()>)>,
+    pause: Option<(Duration, BoxFuture<'static, ()>)>,
     /// When a failure with each code was last logged, since the last success.
-    logged_ms: BTreeMap<&'static str, u64>,
+    logged_at: BTreeMap<&'static str, Instant>,
 }
 
 impl<J: Job> Supervised<J> {
     pub fn new(host: Arc<dyn Host>, kind: &'static JobKind, subject: String, job: J) -> Self {
-        let key = host.jobs().board.add(kind, subject.clone(), host.elapsed_ms());
+        let key = host.jobs().board.add(kind, subject.clone(), host.instant());
         let backoff = job.backoff();
         Supervised {
             host,
@@ -248,7 +249,7 @@ impl<J: Job> Supervised<J> {
             job,
             backoff,
             pause: None,
-            logged_ms: BTreeMap::new(),
+            logged_at: BTreeMap::new(),
         }
     }
 
@@ -259,47 +260,47 @@ impl<J: Job> Supervised<J> {
 
     /// Waits until the next step is due, and runs it.
     pub async fn step(&mut self) -> Result<JobStep, Failure> {
-        if let Some((pause_ms, new_work)) = self.pause.take() {
-            select(self.host.sleep(pause_ms), new_work).await;
+        if let Some((pause, new_work)) = self.pause.take() {
+            select(self.host.sleep(pause), new_work).await;
         }
         let new_work = if self.kind.follows_entries {
             self.host.next_work().boxed()
         } else {
             pending().boxed()
         };
-        let began_ms = self.host.elapsed_ms();
-        self.host.jobs().board.update(self.key, |line| line.step_began_ms = Some(began_ms));
+        let began = self.host.instant();
+        self.host.jobs().board.update(self.key, |line| line.step_began = Some(began));
         let result = self.job.step().await;
-        let now_ms = self.host.elapsed_ms();
-        self.host.jobs().board.update(self.key, |line| line.end_step(&result, now_ms));
+        let now = self.host.instant();
+        self.host.jobs().board.update(self.key, |line| line.end_step(&result, now));
         self.pause = Some(match &result {
             Ok(step) => (self.succeeded(*step), new_work),
-            Err(failure) if failure.code == Code::NotReady => (NOT_READY_MS, new_work),
-            Err(failure) => (self.failed(failure, now_ms), new_work),
+            Err(failure) if failure.code == Code::NotReady => (NOT_READY_PAUSE, new_work),
+            Err(failure) => (self.failed(failure, now), new_work),
         });
         result
     }
 
-    fn succeeded(&mut self, step: JobStep) -> u64 {
+    fn succeeded(&mut self, step: JobStep) -> Duration {
         self.backoff.reset();
-        if !std::mem::take(&mut self.logged_ms).is_empty() {
+        if !std::mem::take(&mut self.logged_at).is_empty() {
             info!(self.host.logger(), "a failed job has recovered or ended"; "job" => self.kind.name, "subject" => &self.subject);
         }
         match step {
-            JobStep::Worked { pause_ms } | JobStep::Idle { pause_ms } => pause_ms,
-            JobStep::Finished => 0,
+            JobStep::Worked { pause } | JobStep::Idle { pause } => pause,
+            JobStep::Finished => Duration::ZERO,
         }
     }
 
-    fn failed(&mut self, failure: &Failure, now_ms: u64) -> u64 {
+    fn failed(&mut self, failure: &Failure, now: Instant) -> Duration {
         let code = failure.code.as_str();
-        if self.logged_ms.get(code).is_none_or(|logged_ms| logged_ms + LOG_PERIOD_MS <= now_ms) {
-            self.logged_ms.insert(code, now_ms);
+        if self.logged_at.get(code).is_none_or(|logged_at| *logged_at + LOG_PERIOD <= now) {
+            self.logged_at.insert(code, now);
 
             warn!(self.host.logger(), "a job has failed, and is repeated";
                 "job" => self.kind.name, "subject" => &self.subject, "error" => %failure);
         }
-        self.backoff.next_ms()
+        self.backoff.next_pause()
     }
 }
 

@@ -13,6 +13,7 @@ pub mod task;
 
 use std::any::Any;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
@@ -22,8 +23,8 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{RangeAnswer, RangeCall, ScrubAnswer, ScrubCall};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Register,
-    Release, Request, Retry,
+    BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Instant, Keyring, NodeId, Now,
+    Register, Release, Request, Retry,
 };
 use ratoon_raft::{Answer, ClientRequest, Condition, Executed, Input, Route};
 use ratoon_replica::{LiveState, StateView, calls};
@@ -40,19 +41,19 @@ pub use remote::{PackedPages, PageStream, Remote, TransferOptions};
 pub use shared::{JobState, Notes, Signal};
 pub use task::{Priority, Task};
 
-const RETRY_PAUSE_MS_MAX: u64 = 1_000;
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[async_trait]
 pub trait Clock: Send + Sync {
     /// The current time by the clocks of this machine.
     fn local_time(&self) -> Now;
 
-    /// Waits for `ms` milliseconds. It lets other tasks run even if `ms` is 0.
-    async fn sleep(&self, ms: u64);
+    /// Waits. It lets other tasks run even if the duration is zero.
+    async fn sleep(&self, duration: Duration);
 
     /// The current time by the monotonic clock of this machine.
-    fn elapsed_ms(&self) -> u64 {
-        self.local_time().monotonic_ms
+    fn instant(&self) -> Instant {
+        self.local_time().instant
     }
 }
 
@@ -82,7 +83,7 @@ pub trait Host: Clock {
     /// successor.
     fn leads(&self) -> bool;
     /// An estimate of the commit time. It jumps when the clock of the cluster is set forward, so the
-    /// duration of work is measured with `elapsed_ms`.
+    /// duration of work is measured with `instant`.
     fn now(&self) -> CommitTime;
     fn services(&self) -> &'static [&'static dyn Service];
 
@@ -260,28 +261,28 @@ impl dyn Host {
             notes: &self.jobs().notes,
             local_time: self.local_time(),
             now: self.now(),
-            scrub_every_ms: self.options().scrub.every_ms,
+            scrub_every: self.options().scrub.every,
         };
         let rules: Vec<_> = self.services().iter().filter_map(|it| it.health_rules()).collect();
         self.jobs().conditions.update(&observation, &rules, self.logger())
     }
 
-    /// Repeats a call after a retryable failure, for `patience_ms`.
+    /// Repeats a call after a retryable failure, for `patience`.
     pub async fn retry<T, F: Future<Output = Result<T, Failure>>>(
         &self,
-        patience_ms: u64,
+        patience: Duration,
         call: impl Fn() -> F,
     ) -> Result<T, Failure> {
-        let ends_ms = self.elapsed_ms() + patience_ms;
-        let mut backoff = Backoff::new(2, RETRY_PAUSE_MS_MAX);
+        let deadline = self.instant() + patience;
+        let mut backoff = Backoff::new(Duration::from_millis(2), RETRY_PAUSE_MAX);
         loop {
             let result = call().await;
             let is_retryable = result.as_ref().is_err_and(|failure| failure.retry != Retry::Never);
-            if !is_retryable || self.elapsed_ms() >= ends_ms {
+            if !is_retryable || self.instant() >= deadline {
                 return result;
             }
             drop(result);
-            self.sleep(backoff.next_ms()).await;
+            self.sleep(backoff.next_pause()).await;
         }
     }
 
@@ -292,7 +293,7 @@ impl dyn Host {
 
     /// Whether clients keep this cluster busy, so that bulk work should yield to them.
     pub fn is_busy(&self) -> bool {
-        self.jobs().load.lock().is_busy(self.elapsed_ms(), self.activity())
+        self.jobs().load.lock().is_busy(self.instant(), self.activity())
     }
 }
 

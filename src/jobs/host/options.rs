@@ -1,5 +1,7 @@
 //! The settings of background jobs.
 
+use std::time::Duration;
+
 use ratoon_model::limits::{MIB, PAGE_BYTES_MAX, PAGES_BYTES_MAX};
 use ratoon_replica::RangeOptions;
 use ratoon_store::StepSizes;
@@ -16,9 +18,9 @@ pub struct JobOptions {
 #[derive(Clone, Copy, Debug)]
 pub struct FileOptions {
     /// How long chunks without references are kept after they were uploaded.
-    pub upload_ms: u64,
+    pub upload_ttl: Duration,
     /// How long chunks are kept after their last reference was removed.
-    pub grace_ms: u64,
+    pub grace: Duration,
     pub packs: PackSizes,
 }
 
@@ -65,7 +67,7 @@ impl Default for ReplicationOptions {
 pub struct ScrubOptions {
     /// The time from the end of one full cycle to the start of the next; 0 means that scrubs run
     /// only on request.
-    pub every_ms: u64,
+    pub every: Duration,
     pub bytes_per_second: u64,
     /// Rows are compared in ranges of this size. Must be equal on all nodes.
     pub range_bytes: u64,

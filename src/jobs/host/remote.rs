@@ -2,6 +2,7 @@
 //! some seconds, and resumes content at the first byte that has not arrived.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -65,5 +66,5 @@ pub trait PageStream: Send {
 pub struct PackedPages {
     pub bytes: Bytes,
     /// An upper bound on how long ago the pages were the newest state of the source.
-    pub age_ms: u64,
+    pub age: Duration,
 }

@@ -7,6 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::{Either, select};
 use ratoon_model::kv::KvError;
@@ -25,7 +26,7 @@ use crate::host::Host;
 
 /// The value of `Transfer::method` for a pull from a backup.
 pub(super) const METHOD: &str = "backup";
-const TICK_MS: u64 = 500;
+const TICK: Duration = Duration::from_millis(500);
 
 pub struct BackupPull(Running);
 
@@ -43,14 +44,14 @@ impl BackupPull {
             }
             None => Progress::new(Transfer {
                 receiver: host.id().0,
-                started_unix_ms: host.local_time().unix_ms,
+                started_unix_ms: host.local_time().unix.as_millis(),
                 method: METHOD.to_owned(),
                 reason: format!("the node was started with --from {url}"),
                 ..Transfer::default()
             }),
         };
         progress.view = None;
-        progress.begin_download(host.elapsed_ms());
+        progress.begin_download(host.instant());
         progress.publish(host);
         Some(BackupPull(Running::new(host, progress)))
     }
@@ -61,7 +62,7 @@ impl BackupPull {
             // An earlier process may have found no backup, and begun to pull files.
             host.tell_receiver(receiver::Input::GiveWay);
         }
-        progress.lock().note_download(step, host.elapsed_ms());
+        progress.lock().note_download(step, host.instant());
     }
 
     /// Runs `download`, and installs the state that it has staged. `download` must leave the staged
@@ -97,9 +98,9 @@ impl BackupPull {
     async fn show(&self) -> TransferState {
         let Running { host, progress, .. } = &self.0;
         loop {
-            host.sleep(TICK_MS).await;
+            host.sleep(TICK).await;
             let mut progress = progress.lock();
-            progress.follow_download(host.elapsed_ms());
+            progress.follow_download(host.instant());
             progress.publish(host);
             progress.save(host);
         }
@@ -110,7 +111,7 @@ impl BackupPull {
         let staged = host.disk().range_staging().open_state().map_err(KvError::from)?;
         let index = read::applied(&*staged.view()).map_err(|error| Stop::GiveUp(error.into()))?;
         let view = SourceView { index, stale_name: 0 };
-        progress.lock().begin_attempt(view, host.elapsed_ms());
+        progress.lock().begin_attempt(view, host.instant());
         self.0.hand_over(view, staged)
     }
 

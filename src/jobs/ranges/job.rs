@@ -13,6 +13,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, pending, select};
@@ -38,7 +39,7 @@ use super::{Stop, from_backup, views};
 use crate::host::{Host, Job, JobStep};
 use crate::ranges::staged::describe;
 
-const IDLE_MS: u64 = 1_000;
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The number of sources that a new node needs for ranges to be better than files.
 const SEVERAL_SOURCES: usize = 2;
 /// The number of calls that measure a round trip.
@@ -65,7 +66,9 @@ impl Job for RangePull {
             self.running =
                 self.next_pull().await.map(|progress| Running::begin(&self.host, progress));
         }
-        let Some(running) = &mut self.running else { return Ok(JobStep::Idle { pause_ms: 0 }) };
+        let Some(running) = &mut self.running else {
+            return Ok(JobStep::Idle { pause: Duration::ZERO });
+        };
         let ending = self.host.live().transfer().until(|notes| notes.ending.clone());
         let outcome = match select(pin!(ending), pin!(running.attempt())).await {
             Either::Left((state, _)) => Ok(state),
@@ -84,11 +87,11 @@ impl Job for RangePull {
             Ok(state) => running.end(&state),
             Err(Stop::GiveUp(failure) | Stop::Retry(failure)) => running.give_up(&failure),
         }
-        Ok(JobStep::Worked { pause_ms: 0 })
+        Ok(JobStep::Worked { pause: Duration::ZERO })
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(100, 1_000)
+        Backoff::new(Duration::from_millis(100), Duration::from_secs(1))
     }
 }
 
@@ -100,7 +103,7 @@ impl RangePull {
     /// Waits briefly for a reason to pull.
     async fn next_pull(&mut self) -> Option<Progress> {
         if self.host.live().transfer().notes().awaits_backup(&self.host.options().ranges) {
-            self.host.sleep(IDLE_MS).await;
+            self.host.sleep(IDLE_PAUSE).await;
             return None;
         }
         if std::mem::take(&mut self.is_starting)
@@ -116,7 +119,7 @@ impl RangePull {
             (matches!(notes.choice, Choice::Ranges | Choice::ByDistance) || is_slow)
                 .then_some(notes.choice)
         });
-        let Either::Left((choice, _)) = select(pin!(wanted), host.sleep(IDLE_MS)).await else {
+        let Either::Left((choice, _)) = select(pin!(wanted), host.sleep(IDLE_PAUSE)).await else {
             return None;
         };
         match choice {
@@ -189,10 +192,10 @@ impl RangePull {
                 return None;
             }
         };
-        let TransferStatus { started_unix_ms, received_bytes, .. } = files;
+        let TransferStatus { started_at, received_bytes, .. } = files;
         let reason = "the files arrived slowly, so all members share the work";
         let transfer = Transfer {
-            started_unix_ms,
+            started_unix_ms: started_at.as_millis(),
             received_bytes,
             discarded_bytes: received_bytes,
             ..self.transfer_of(notes.offer.as_ref()?, reason)
@@ -210,7 +213,7 @@ impl RangePull {
             state: TransferState::Offered.name().to_owned(),
             total_bytes: offer.reference.total_bytes,
             message_bytes: offer.message_bytes,
-            started_unix_ms: self.host.local_time().unix_ms,
+            started_unix_ms: self.host.local_time().unix.as_millis(),
             index: offer.index,
             method: Method::Ranges.name().to_owned(),
             reason: reason.to_owned(),
@@ -251,7 +254,7 @@ impl Running {
         fault::point(Point::RangesOpened);
         self.staged = Some(staged.clone());
         self.plan.lock().begin_attempt(&views::others(&self.host));
-        self.progress.lock().begin_attempt(view, self.host.elapsed_ms());
+        self.progress.lock().begin_attempt(view, self.host.instant());
         let Running { host, plan, progress, .. } = &*self;
         let (changed, has_unflushed_rows) = Default::default();
         Pull { host, view, staged: &*staged, plan, progress, changed, has_unflushed_rows }
@@ -349,7 +352,7 @@ impl Running {
         let Running { host, progress, staged, .. } = self;
         let mut progress = progress.into_inner();
         progress.come_to_rest(state);
-        progress.transfer.finished_unix_ms = host.local_time().unix_ms.max(1);
+        progress.transfer.finished_unix_ms = host.local_time().unix.as_millis().max(1);
         progress.publish(&host);
         let durable = {
             let mut notes = host.live().transfer().notes();
@@ -368,9 +371,9 @@ impl Running {
 async fn is_far(host: &Arc<dyn Host>, node: NodeId) -> bool {
     let call = ScrubCall { kind: Some(CallKind::Release(true)), ..ScrubCall::default() };
     for _ in 0..PROBES {
-        let began_ms = host.elapsed_ms();
+        let began = host.instant();
         let is_answered = host.call(node, call.clone()).await.is_ok();
-        if !is_answered || host.elapsed_ms() - began_ms < host.options().ranges.far_round_trip_ms {
+        if !is_answered || host.instant() - began < host.options().ranges.far_round_trip {
             return false;
         }
     }

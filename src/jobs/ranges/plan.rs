@@ -10,12 +10,13 @@
 //! quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ratoon_api::backoff::Backoff;
 use ratoon_model::kv::Family;
 use ratoon_model::limits::PULL_STREAMS_DEFAULT;
 use ratoon_model::proto::internal::v1::{OutlinedRange, RowRange, RowSum};
-use ratoon_model::types::{Failure, NodeId, Retry};
+use ratoon_model::types::{Failure, Instant, NodeId, Retry};
 
 use super::fill::Filled;
 
@@ -24,13 +25,13 @@ use super::fill::Filled;
 const OPEN_RANGES_MAX: usize = 2_048;
 /// The time after which another source may take a range over. It doubles with each takeover of that
 /// range, so that even the slowest network link finishes a range eventually.
-const TAKE_OVER_MS: u64 = 2_000;
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(2);
 pub const STREAMS_MAX: usize = PULL_STREAMS_DEFAULT;
-/// A source gains a stream if a range takes less than `QUICK_MS`, and loses a stream if a range
-/// takes more than `SLOW_MS`.
-const QUICK_MS: u64 = 1_500;
-const SLOW_MS: u64 = 3_000;
-const PAUSES: Backoff = Backoff::new(100, 1_000);
+/// A source gains a stream if a range takes less than `QUICK`, and loses a stream if a range
+/// takes more than `SLOW`.
+const QUICK: Duration = Duration::from_millis(1_500);
+const SLOW: Duration = Duration::from_secs(3);
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 pub struct Plan {
     /// The rest of the family that is being outlined; `None` once the outline is complete.
@@ -59,14 +60,14 @@ pub struct Work {
     pub wants_all_rows: bool,
     take_overs: u32,
     /// Which source works on the range, and since when.
-    taken: Option<(NodeId, u64)>,
+    taken: Option<(NodeId, Instant)>,
 }
 
 struct Source {
     /// Why the last call to this source has failed.
     failure: Option<Failure>,
     pauses: Backoff,
-    paused_until_ms: u64,
+    paused_until: Instant,
     streams: usize,
 }
 
@@ -95,7 +96,8 @@ impl Plan {
     /// `wrong_sources`.
     pub fn begin_attempt(&mut self, nodes: &[NodeId]) {
         self.open.values_mut().for_each(|work| work.taken = None);
-        let source = || Source { failure: None, pauses: PAUSES, paused_until_ms: 0, streams: 1 };
+        let source =
+            || Source { failure: None, pauses: PAUSES, paused_until: Instant::ZERO, streams: 1 };
         let nodes = nodes.iter().filter(|node| !self.wrong_sources.contains(node));
         self.sources = nodes.map(|node| (*node, source())).collect();
     }
@@ -129,10 +131,10 @@ impl Plan {
         }
     }
 
-    pub fn note_failure(&mut self, node: NodeId, failure: Failure, now_ms: u64) {
+    pub fn note_failure(&mut self, node: NodeId, failure: Failure, now: Instant) {
         if let Some(source) = self.sources.get_mut(&node) {
             source.failure = Some(failure);
-            source.paused_until_ms = now_ms + source.pauses.next_ms();
+            source.paused_until = now + source.pauses.next_pause();
         }
     }
 
@@ -172,15 +174,14 @@ impl Plan {
     }
 
     /// Assigns to `node` the first range that nobody works on.
-    pub fn take(&mut self, node: NodeId, now_ms: u64) -> Option<Work> {
-        let source =
-            self.sources.get(&node).filter(|it| !it.is_out() && it.paused_until_ms <= now_ms)?;
+    pub fn take(&mut self, node: NodeId, now: Instant) -> Option<Work> {
+        let source = self.sources.get(&node).filter(|it| !it.is_out() && it.paused_until <= now)?;
         let is_its = |work: &&Work| work.taken.is_some_and(|(by, _)| by == node);
         if self.open.values().filter(is_its).count() >= source.streams {
             return None;
         }
         let work = self.open.values_mut().find(|work| work.taken.is_none())?;
-        work.taken = Some((node, now_ms));
+        work.taken = Some((node, now));
         Some(work.clone())
     }
 
@@ -189,17 +190,17 @@ impl Plan {
         self.open.insert(work.number, Work { taken: None, ..work });
     }
 
-    pub fn finish(&mut self, work: &Work, filled: Filled, now_ms: u64) {
+    pub fn finish(&mut self, work: &Work, filled: Filled, now: Instant) {
         self.open.remove(&work.number);
         self.done_bytes += work.summary.bytes;
-        let Some((node, since_ms)) = work.taken else { return };
+        let Some((node, since)) = work.taken else { return };
         let Some(Source { streams, .. }) = self.sources.get_mut(&node) else { return };
         // An equal range is quick on any network link. So is the last range of a family, which may
         // be tiny.
         let has_tested_link = matches!(filled, Filled::BySource) && !work.range.end.is_empty();
-        match now_ms - since_ms {
-            ..QUICK_MS if has_tested_link => *streams = STREAMS_MAX.min(*streams + 1),
-            SLOW_MS.. => *streams = (*streams - 1).max(1),
+        match now - since {
+            took if took < QUICK && has_tested_link => *streams = STREAMS_MAX.min(*streams + 1),
+            took if took >= SLOW => *streams = (*streams - 1).max(1),
             _ => {}
         }
     }
@@ -211,7 +212,7 @@ impl Plan {
     }
 
     /// Frees the overdue ranges if another source has nothing to do. Returns whether there were any.
-    pub fn take_over(&mut self, now_ms: u64) -> bool {
+    pub fn take_over(&mut self, now: Instant) -> bool {
         let busy: Option<BTreeSet<_>> =
             self.open.values().map(|work| work.taken.map(|(node, _)| node)).collect();
         let is_idle = |(node, source): (&NodeId, &Source)| {
@@ -222,16 +223,12 @@ impl Plan {
         }
         let mut has_freed = false;
         for work in self.open.values_mut() {
-            let patience_ms = TAKE_OVER_MS << work.take_overs.min(16);
-            if let Some((node, _)) =
-                work.taken.take_if(|(_, since_ms)| *since_ms + patience_ms <= now_ms)
-            {
+            let patience = TAKE_OVER_AFTER * (1 << work.take_overs.min(16));
+            if let Some((node, _)) = work.taken.take_if(|(_, since)| *since + patience <= now) {
                 work.take_overs += 1;
                 has_freed = true;
                 // Pause the slow source. Otherwise its own streams would take the range again.
-                self.sources
-                    .entry(node)
-                    .and_modify(|it| it.paused_until_ms = now_ms + TAKE_OVER_MS);
+                self.sources.entry(node).and_modify(|it| it.paused_until = now + TAKE_OVER_AFTER);
             }
         }
         has_freed
@@ -251,19 +248,19 @@ mod tests {
         plan.begin_attempt(&[NODE]);
         let range = |end| OutlinedRange { end: vec![end].into(), summary: Some(RowSum::default()) };
         assert!(plan.add_outline((1..=50).map(range).collect(), true));
-        let mut now_ms = 0;
+        let mut now = Instant::ZERO;
         rounds_ms.map(|round_ms| {
-            let open: Vec<_> = std::iter::from_fn(|| plan.take(NODE, now_ms)).collect();
-            now_ms += round_ms;
-            open.iter().for_each(|work| plan.finish(work, filled, now_ms));
+            let open: Vec<_> = std::iter::from_fn(|| plan.take(NODE, now)).collect();
+            now += Duration::from_millis(round_ms);
+            open.iter().for_each(|work| plan.finish(work, filled, now));
             open.len()
         })
     }
 
     #[test]
     fn a_source_has_as_many_open_ranges_as_it_finishes_quickly() {
-        let rounds_ms = [100, 100, 100, 2_000, 5_000, 5_000];
-        assert_eq!(open_in_rounds(Filled::BySource, rounds_ms), [1, 2, 4, 4, 4, 1]);
+        let rounds = [100, 100, 100, 2_000, 5_000, 5_000];
+        assert_eq!(open_in_rounds(Filled::BySource, rounds), [1, 2, 4, 4, 4, 1]);
     }
 
     /// After a restart, a node first compares all ranges that it already has.

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_model::proto::internal::v1::{RangePullRecord, SourceView};
 use ratoon_model::proto::v1::Transfer;
@@ -18,9 +19,9 @@ use super::plan::Plan;
 use crate::host::Host;
 
 /// A pull has stalled after this time without a received byte or a finished range.
-const STALL_MS: u64 = 3_000;
-/// Like `STALL_MS`, for a backup, whose objects have several mebibytes.
-const DOWNLOAD_STALL_MS: u64 = 30_000;
+const STALL_AFTER: Duration = Duration::from_secs(3);
+/// Like `STALL_AFTER`, for a backup, whose objects have several mebibytes.
+const DOWNLOAD_STALL_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct Progress {
@@ -33,7 +34,7 @@ pub struct Progress {
     arrivals: RateMeter,
     /// The rate at which ranges are completed, including the ranges that were already equal.
     completions: RateMeter,
-    active_ms: u64,
+    active_at: Instant,
     /// What this process has downloaded of a backup, or found on its disk.
     downloaded_bytes: u64,
     saved: Option<RangePullRecord>,
@@ -56,22 +57,22 @@ impl Progress {
         progress
     }
 
-    pub fn begin_attempt(&mut self, view: SourceView, now_ms: u64) {
+    pub fn begin_attempt(&mut self, view: SourceView, now: Instant) {
         self.view = Some(view);
-        self.active_ms = now_ms;
+        self.active_at = now;
         self.transfer.snapshot_id = view.snapshot_id().to_string();
         self.transfer.index = view.index;
         self.set_state(&TransferState::Pulling);
         self.count_waste();
     }
 
-    pub fn begin_download(&mut self, now_ms: u64) {
-        self.active_ms = now_ms;
+    pub fn begin_download(&mut self, now: Instant) {
+        self.active_at = now;
         self.set_state(&TransferState::Pulling);
     }
 
     /// Counts a step in the download of a backup. An object counts once all of it has arrived.
-    pub fn note_download(&mut self, step: Download, now_ms: u64) {
+    pub fn note_download(&mut self, step: Download, now: Instant) {
         let transfer = &mut self.transfer;
         match step {
             Download::State { index, bytes } => {
@@ -86,10 +87,10 @@ impl Progress {
             Download::Skipped(bytes) => self.downloaded_bytes += bytes,
             Download::Received(bytes) => {
                 self.downloaded_bytes += bytes;
-                self.note_arrival(now_ms, bytes);
+                self.note_arrival(now, bytes);
             }
         }
-        self.note_work(now_ms);
+        self.note_work(now);
         let transfer = &mut self.transfer;
         transfer.done_bytes =
             transfer.done_bytes.max(self.downloaded_bytes).min(transfer.total_bytes);
@@ -97,13 +98,13 @@ impl Progress {
         self.count_waste();
     }
 
-    pub fn follow_download(&mut self, now_ms: u64) {
+    pub fn follow_download(&mut self, now: Instant) {
         let transfer = &mut self.transfer;
-        transfer.bytes_per_second = self.arrivals.bytes_per_second(Instant::from_millis(now_ms));
+        transfer.bytes_per_second = self.arrivals.bytes_per_second(now);
         let left = transfer.total_bytes - transfer.done_bytes;
         transfer.eta_ms =
             left.saturating_mul(1_000).checked_div(transfer.bytes_per_second).unwrap_or(0);
-        if self.active_ms + DOWNLOAD_STALL_MS <= now_ms {
+        if self.active_at + DOWNLOAD_STALL_AFTER <= now {
             self.note_stall("no object of the backup arrives".to_owned());
         }
     }
@@ -130,11 +131,11 @@ impl Progress {
         *resent_bytes = received_bytes.saturating_sub(*discarded_bytes + self.used_bytes);
     }
 
-    pub fn note_arrival(&mut self, now_ms: u64, bytes: u64) {
+    pub fn note_arrival(&mut self, now: Instant, bytes: u64) {
         if bytes > 0 {
             self.transfer.received_bytes += bytes;
-            self.arrivals.add(Instant::from_millis(now_ms), bytes);
-            self.note_work(now_ms);
+            self.arrivals.add(now, bytes);
+            self.note_work(now);
         }
     }
 
@@ -152,8 +153,8 @@ impl Progress {
         }
     }
 
-    pub fn note_work(&mut self, now_ms: u64) {
-        self.active_ms = now_ms;
+    pub fn note_work(&mut self, now: Instant) {
+        self.active_at = now;
         let transfer = &mut self.transfer;
         let had_stalled = !std::mem::take(&mut transfer.stall_reason).is_empty();
         if had_stalled && transfer.done_bytes > 0 {
@@ -168,18 +169,17 @@ impl Progress {
         self.transfer.eta_ms = 0;
     }
 
-    pub fn is_stalled(&self, now_ms: u64) -> bool {
-        self.active_ms + STALL_MS <= now_ms
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.active_at + STALL_AFTER <= now
     }
 
     /// Counts the finished ranges as done. Call it once they are durable, so that no kill can lose
     /// them.
-    pub fn note_durable(&mut self, plan: &Plan, now_ms: u64) {
+    pub fn note_durable(&mut self, plan: &Plan, now: Instant) {
         let transfer = &mut self.transfer;
-        self.completions
-            .add(Instant::from_millis(now_ms), plan.done_bytes.saturating_sub(transfer.done_bytes));
+        self.completions.add(now, plan.done_bytes.saturating_sub(transfer.done_bytes));
         transfer.done_bytes = transfer.done_bytes.max(plan.done_bytes);
-        self.follow(plan, now_ms);
+        self.follow(plan, now);
         let transfer = &mut self.transfer;
         transfer.reused_bytes = transfer.done_bytes.saturating_sub(self.fetched_bytes);
     }
@@ -188,14 +188,14 @@ impl Progress {
     ///
     /// On a slow link, seconds pass between two completed ranges. So the bytes that arrive count,
     /// too, by the compression ratio so far.
-    fn row_bytes_per_second(&self, now_ms: u64) -> u64 {
+    fn row_bytes_per_second(&self, now: Instant) -> u64 {
         let ratio = (self.fetched_bytes as f64 / self.used_bytes.max(1) as f64).max(1.0);
-        let arriving = self.arrivals.bytes_per_second(Instant::from_millis(now_ms)) as f64 * ratio;
-        self.completions.bytes_per_second(Instant::from_millis(now_ms)).max(arriving as u64)
+        let arriving = self.arrivals.bytes_per_second(now) as f64 * ratio;
+        self.completions.bytes_per_second(now).max(arriving as u64)
     }
 
-    pub fn follow(&mut self, plan: &Plan, now_ms: u64) {
-        let pace = self.row_bytes_per_second(now_ms);
+    pub fn follow(&mut self, plan: &Plan, now: Instant) {
+        let pace = self.row_bytes_per_second(now);
         let transfer = &mut self.transfer;
         transfer.total_bytes = match plan.unoutlined {
             Some(_) => transfer.total_bytes.max(plan.outlined_bytes + plan.rest_bytes),
@@ -205,7 +205,7 @@ impl Progress {
         transfer.bytes_per_second = pace;
         let left = transfer.total_bytes - transfer.done_bytes;
         transfer.eta_ms = left.saturating_mul(1_000).checked_div(pace).unwrap_or(0);
-        if self.is_stalled(now_ms) {
+        if self.is_stalled(now) {
             self.note_stall(plan.outage().unwrap_or_else(|| "no data arrives".to_owned()));
         }
     }
@@ -240,12 +240,12 @@ mod tests {
     #[test]
     fn the_rate_and_the_time_left_count_rows_without_compression_like_the_sizes() {
         let mut progress = Progress::default();
-        progress.note_arrival(0, 1_000);
+        progress.note_arrival(Instant::ZERO, 1_000);
         progress.note_answer(1_000);
         progress.note_fetched(NodeId(1), 4_000);
         let mut plan = Plan::new();
         plan.rest_bytes = 40_000;
-        progress.follow(&plan, 1_000);
+        progress.follow(&plan, Instant::from_millis(1_000));
         assert_eq!((progress.transfer.bytes_per_second, progress.transfer.eta_ms), (4_000, 10_000));
     }
 }

@@ -7,6 +7,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 use futures::stream::FuturesUnordered;
@@ -21,9 +22,9 @@ use ratoon_model::proto::internal::v1::{
 };
 use ratoon_model::proto::v1::ScrubRequest;
 use ratoon_model::storage::StagedState;
-use ratoon_model::types::{Code, Command, Failure, NodeId, ScrubCommand};
+use ratoon_model::types::{Code, Command, Failure, Instant, NodeId, ScrubCommand};
 use ratoon_raft::Input;
-use ratoon_replica::health::VIEW_IDLE_MS;
+use ratoon_replica::health::VIEW_IDLE;
 use slog::error;
 
 use super::fill::{Fault, Filled};
@@ -32,13 +33,13 @@ use super::progress::Progress;
 use super::{Stop, views};
 use crate::host::{Host, Signal};
 
-const TICK_MS: u64 = 200;
+const TICK: Duration = Duration::from_millis(200);
 /// Interval of the reports that renew the lease and the pin at the leader.
-const REPORT_MS: u64 = 1_000;
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The flush interval: a kill loses the ranges that were finished within this time.
-const FLUSH_MS: u64 = 1_000;
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an outline waits for a second source.
-const CONFIRMATION_MS: u64 = 10_000;
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Pull<'a> {
     pub host: &'a Arc<dyn Host>,
@@ -80,32 +81,32 @@ impl Pull<'_> {
     }
 
     async fn supervise(&self) -> Result<(), Stop> {
-        let mut report_due_ms = 0;
-        let mut flush_due_ms = self.host.elapsed_ms() + FLUSH_MS;
+        let mut report_due = Instant::ZERO;
+        let mut flush_due = self.host.instant() + FLUSH_INTERVAL;
         loop {
             let changed = self.changed.next();
-            let now_ms = self.host.elapsed_ms();
-            self.progress.lock().follow(&self.plan.lock(), now_ms);
+            let now = self.host.instant();
+            self.progress.lock().follow(&self.plan.lock(), now);
             self.progress.lock().publish(self.host);
             if self.plan.lock().is_done() {
                 return Ok(());
             }
-            let is_stalled = self.progress.lock().is_stalled(now_ms);
+            let is_stalled = self.progress.lock().is_stalled(now);
             if is_stalled && let Some(outage) = self.plan.lock().outage() {
                 return Err(Stop::Retry(Failure::new(Code::Unavailable, outage)));
             }
-            if !is_stalled && report_due_ms <= now_ms {
-                report_due_ms = now_ms + REPORT_MS;
+            if !is_stalled && report_due <= now {
+                report_due = now + REPORT_INTERVAL;
                 self.report();
             }
-            if flush_due_ms <= now_ms {
+            if flush_due <= now {
                 self.flush()?;
-                flush_due_ms = self.host.elapsed_ms() + FLUSH_MS;
+                flush_due = self.host.instant() + FLUSH_INTERVAL;
             }
-            if self.plan.lock().take_over(now_ms) {
+            if self.plan.lock().take_over(now) {
                 self.changed.raise();
             }
-            select(changed, self.host.sleep(TICK_MS)).await;
+            select(changed, self.host.sleep(TICK)).await;
         }
     }
 
@@ -122,7 +123,7 @@ impl Pull<'_> {
         self.has_unflushed_rows.store(true, Ordering::Relaxed);
         self.staged.write(batch)?;
         fault::point(Point::RangesWritten);
-        self.progress.lock().note_work(self.host.elapsed_ms());
+        self.progress.lock().note_work(self.host.instant());
         Ok(())
     }
 
@@ -132,7 +133,7 @@ impl Pull<'_> {
             fault::point(Point::RangesFlushed);
         }
         let mut progress = self.progress.lock();
-        progress.note_durable(&self.plan.lock(), self.host.elapsed_ms());
+        progress.note_durable(&self.plan.lock(), self.host.instant());
         progress.save(self.host);
         Ok(())
     }
@@ -140,7 +141,7 @@ impl Pull<'_> {
     pub(super) async fn call(&self, source: NodeId, kind: Kind) -> Result<RangeAnswer, Failure> {
         let call = RangeCall { view: Some(self.view), kind: Some(kind), is_voted: false };
         let on_arrival =
-            |bytes| self.progress.lock().note_arrival(self.host.elapsed_ms(), bytes as u64);
+            |bytes| self.progress.lock().note_arrival(self.host.instant(), bytes as u64);
         let answer = self.host.read_ranges(source, &call, &on_arrival).await?;
         self.plan.lock().note_answer(source);
         self.progress.lock().note_answer(answer.encoded_len() as u64);
@@ -148,7 +149,7 @@ impl Pull<'_> {
     }
 
     fn note_failure(&self, source: NodeId, failure: Failure) {
-        self.plan.lock().note_failure(source, failure, self.host.elapsed_ms());
+        self.plan.lock().note_failure(source, failure, self.host.instant());
     }
 
     /// Waits until `find` returns something. That may happen just because time passes.
@@ -158,14 +159,14 @@ impl Pull<'_> {
             if let Some(found) = find(&mut self.plan.lock()) {
                 return found;
             }
-            select(changed, self.host.sleep(TICK_MS)).await;
+            select(changed, self.host.sleep(TICK)).await;
         }
     }
 
     /// Runs one stream to a source, which fills one range after the other.
     async fn work(&self, source: NodeId) -> Result<(), Stop> {
         loop {
-            let work = self.until(|plan| plan.take(source, self.host.elapsed_ms())).await;
+            let work = self.until(|plan| plan.take(source, self.host.instant())).await;
             let result = {
                 // `select` polls this future first, so a range that was taken over gets no further
                 // write.
@@ -178,7 +179,7 @@ impl Pull<'_> {
             self.end_work(source, work, result).await?;
             self.changed.raise();
             // A range that is equal waits for nothing, and would starve the other parts.
-            self.host.sleep(0).await;
+            self.host.sleep(Duration::ZERO).await;
         }
     }
 
@@ -190,9 +191,9 @@ impl Pull<'_> {
     ) -> Result<(), Stop> {
         match result {
             Ok(filled) => {
-                let now_ms = self.host.elapsed_ms();
-                self.plan.lock().finish(&work, filled, now_ms);
-                self.progress.lock().note_work(now_ms);
+                let now = self.host.instant();
+                self.plan.lock().finish(&work, filled, now);
+                self.progress.lock().note_work(now);
             }
             Err(Fault::Staging(error)) => return Err(error.into()),
             Err(Fault::Source(failure)) => {
@@ -235,7 +236,7 @@ impl Pull<'_> {
             let rest = self.until(|plan| plan.unoutlined.clone().filter(|_| plan.has_room())).await;
             let mut answers = self.ask_for_outline(rest).await;
             let Some((_, last)) = answers.pop() else {
-                self.host.sleep(TICK_MS).await;
+                self.host.sleep(TICK).await;
                 continue;
             };
             let (agreeing, dissenting): (Vec<_>, Vec<_>) =
@@ -265,7 +266,7 @@ impl Pull<'_> {
         let mut calls: FuturesUnordered<_> = unasked.by_ref().take(2).map(ask).collect();
         let mut answers: Vec<(NodeId, RangeAnswer)> = Vec::new();
         loop {
-            let next = match select(calls.next(), self.host.sleep(CONFIRMATION_MS)).await {
+            let next = match select(calls.next(), self.host.sleep(CONFIRMATION_TIMEOUT)).await {
                 Either::Left((None, _)) => return answers,
                 Either::Left((next, _)) => next,
                 Either::Right(_) if unasked.len() == 0 && !answers.is_empty() => {
@@ -298,7 +299,7 @@ impl Pull<'_> {
     /// equal, or while one response takes minutes.
     async fn keep_views(&self) -> Result<(), Stop> {
         loop {
-            self.host.sleep(VIEW_IDLE_MS / 4).await;
+            self.host.sleep(VIEW_IDLE / 4).await;
             let sources = self.plan.lock().sources();
             // The next call for a range hits the same failure.
             join_all(sources.into_iter().map(|node| views::touch(self.host, node, self.view)))

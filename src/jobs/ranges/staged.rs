@@ -1,6 +1,7 @@
 //! Helpers for a staged state, shared by repairs and by pulls of key ranges.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_model::kv::{Batch, Family, KvError};
 use ratoon_model::proto::internal::v1::RowRange;
@@ -35,7 +36,7 @@ pub async fn clear(
         if !batch.is_empty() {
             write(&batch)?;
         }
-        host.sleep(0).await;
+        host.sleep(Duration::ZERO).await;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! *stale* view.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,7 +18,7 @@ use super::Stop;
 use crate::host::Host;
 
 /// The time that a member gets to apply the entry.
-const PATIENCE_MS: u64 = 3_000;
+const PATIENCE: Duration = Duration::from_secs(3);
 
 pub fn others(host: &Arc<dyn Host>) -> Vec<NodeId> {
     host.nodes().into_iter().filter(|node| *node != host.id()).collect()
@@ -36,7 +37,7 @@ pub async fn open_stale(host: &Arc<dyn Host>, offer: &SnapshotOffer) -> Result<S
     let unavailable = |message| Stop::Retry(Failure::new(Code::Unavailable, message));
     let source =
         offer.reference.sources.first().ok_or_else(|| unavailable("the offer has no source"))?;
-    let unopened = SourceView { index: 0, stale_name: host.local_time().unix_ms.max(1) };
+    let unopened = SourceView { index: 0, stale_name: host.local_time().unix.as_millis().max(1) };
     match touch(host, NodeId(source.node), unopened).await? {
         index if index >= offer.index => Ok(SourceView { index, ..unopened }),
         _ => Err(unavailable("the source has not applied the entries of its snapshot again")),
@@ -82,7 +83,7 @@ pub async fn touch(host: &Arc<dyn Host>, node: NodeId, view: SourceView) -> Resu
     let (index, is_stale) = view.key();
     let call = ScrubCall { index, is_stale, kind: Some(CallKind::Open(false)) };
     let answer =
-        host.retry(PATIENCE_MS, || host.call(node, call.clone())).await.map_err(Stop::Retry)?;
+        host.retry(PATIENCE, || host.call(node, call.clone())).await.map_err(Stop::Retry)?;
     let opened = match answer.opened {
         Some(opened) if !answer.is_corrupt => opened,
         _ => {

@@ -1,4 +1,5 @@
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ratoon_jobs::collector::Collector;
 use ratoon_jobs::host::{Job, JobStep};
@@ -17,13 +18,13 @@ fn yields_after(refused: Command) -> bool {
     let mut collector = Collector::new(cluster.host());
     assert!(matches!(cluster.machine.run(collector.step()), Ok(JobStep::Worked { .. })));
     let busy = StepReport {
-        now_ms: cluster.host().elapsed_ms(),
-        took_ms: 10,
+        now: cluster.host().instant(),
+        took: Duration::from_millis(10),
         deleted_rows: 1,
         written_versions: cluster.host().jobs().written_versions.load(Ordering::Relaxed),
         is_busy: true,
     };
-    collector.pacer.pause_ms(busy) > busy.took_ms
+    collector.pacer.pause(busy) > busy.took
 }
 
 #[test]

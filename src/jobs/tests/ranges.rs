@@ -1,5 +1,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt;
 use ratoon_jobs::host::{Host, Priority, Supervised, Task};
@@ -8,6 +9,7 @@ use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::proto::v1::Transfer;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::Flip;
+use ratoon_model::types::UnixTime;
 use ratoon_raft::Input;
 use ratoon_replica::{Method, RangeOptions};
 use ratoon_snapshot::proto::receiver::{self, Event};
@@ -164,8 +166,8 @@ fn scattered_changes_deletions_clones_and_garbage_collection_cost_little() {
     (100..RECORDS).step_by(200).for_each(|number| test.cluster.edit(&format!("{}-", key(number))));
     let versions = || rows_of(&*test.cluster.view(), Family::Records).len();
     let layer = layer_in(&*test.cluster.view(), "c");
-    let began_ms = test.receiver.host().elapsed_ms();
-    test.cluster.until(|| test.receiver.host().elapsed_ms() > began_ms + 10_000);
+    let began = test.receiver.host().instant();
+    test.cluster.until(|| test.receiver.host().instant() > began + Duration::from_secs(10));
     test.cluster.run(purge(layer, "", "")).unwrap();
     assert_eq!(versions(), RECORDS - 10);
     test.cluster.run(clone_now("c", "clone")).unwrap();
@@ -363,8 +365,8 @@ fn files_give_way_only_if_they_are_slow_and_have_just_begun_and_several_members_
             received_bytes: done_bytes,
             stall_reason: String::new(),
             message_bytes: 0,
-            started_unix_ms: 1,
-            finished_unix_ms: 0,
+            started_at: UnixTime::from_millis(1),
+            finished_at: UnixTime::ZERO,
         };
         for _ in 0..2 {
             assert!(test.receiver.told_receiver.lock().is_empty());

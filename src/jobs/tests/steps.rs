@@ -1,4 +1,5 @@
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::FutureExt;
@@ -6,7 +7,7 @@ use ratoon_jobs::host::job::{Job, JobKind, JobStep, Supervised};
 use ratoon_jobs::host::{Host, Priority};
 use ratoon_jobs::kinds;
 use ratoon_model::proto::v1::job::State;
-use ratoon_model::types::{Code, Failure};
+use ratoon_model::types::{Code, Failure, Instant};
 use ratoon_testkit::memory::Machine;
 
 /// Returns its results in order, each after this many milliseconds.
@@ -16,12 +17,12 @@ struct Script(Arc<dyn Host>, Vec<(u64, Result<JobStep, Code>)>);
 impl Job for Script {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let (took_ms, result) = self.1.remove(0);
-        self.0.sleep(took_ms).await;
+        self.0.sleep(Duration::from_millis(took_ms)).await;
         result.map_err(|code| Failure::new(code, "scripted"))
     }
 }
 
-const IDLE: Result<JobStep, Code> = Ok(JobStep::Idle { pause_ms: 1_000 });
+const IDLE: Result<JobStep, Code> = Ok(JobStep::Idle { pause: Duration::from_secs(1) });
 const FAILED: Result<JobStep, Code> = Err(Code::StoreFailed);
 
 fn supervised(
@@ -45,8 +46,8 @@ fn shown(host: &Arc<dyn Host>) -> Vec<(State, u64, u32)> {
 fn pauses_grow_with_failures_in_a_row_and_a_success_ends_that() {
     let script = [FAILED, FAILED, FAILED, IDLE, FAILED, IDLE].map(|result| (0, result));
     let (machine, host, mut job) = supervised("packs", &script);
-    let times = script.map(|_| machine.run(job.step().map(|_| host.elapsed_ms())));
-    assert_eq!(times, [0, 250, 750, 1_750, 2_750, 3_000]);
+    let times = script.map(|_| machine.run(job.step().map(|_| host.instant())));
+    assert_eq!(times, [0, 250, 750, 1_750, 2_750, 3_000].map(Instant::from_millis));
 }
 
 #[test]
@@ -95,6 +96,6 @@ fn new_work_ends_the_pause_of_a_job_that_follows_entries() {
         machine.run(job.step()).unwrap();
         host.jobs().started.raise();
         machine.run(job.step()).unwrap();
-        assert_eq!(host.elapsed_ms(), due_ms);
+        assert_eq!(host.instant(), Instant::from_millis(due_ms));
     }
 }

@@ -200,10 +200,12 @@ fn malformed(what: &'static str, problem: &str) -> WireError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use crate::types::ClusterTime;
+
     use super::*;
     use crate::types::Digest;
 
-    const PACK: PackId = PackId { deadline_ms: 5, digest: Digest([7; 32]) };
+    const PACK: PackId = PackId { deadline: ClusterTime::from_millis(5), digest: Digest([7; 32]) };
 
     fn read(file: BulkFile, range: Range<u64>) -> BulkRequest {
         BulkRequest::Read(ReadRequest { file, range, kept_bytes: 3, kept_crc32c: 4 })

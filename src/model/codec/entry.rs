@@ -10,7 +10,7 @@ use crate::limits::{BATCH_WRITES_MAX, ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1 as wire;
 use crate::proto::{client_from, session_from};
-use crate::types::{Code, Failure, Principal, Request};
+use crate::types::{ClusterTime, Code, Failure, Principal, Request};
 
 /// The protobuf field numbers of each command that has a list of writes, and of the list within the
 /// command. These commands are a batch, and a run of a load (an atomic import).
@@ -104,13 +104,15 @@ pub fn sender_of(request: &[u8]) -> Sender<'_> {
     sender
 }
 
-/// Encodes a Raft log entry. `monotonic_ms` is the time by the monotonic clock of the state. An
+/// Encodes a Raft log entry. `proposed_at` is the time by the monotonic clock of the state. An
 /// entry with an empty request only advances the commit time.
-pub fn encode_entry(monotonic_ms: u64, request: &[u8]) -> Bytes {
-    wire::Entry { monotonic_ms, request: Bytes::copy_from_slice(request) }.encode_to_vec().into()
+pub fn encode_entry(proposed_at: ClusterTime, request: &[u8]) -> Bytes {
+    wire::Entry { monotonic_ms: proposed_at.as_millis(), request: Bytes::copy_from_slice(request) }
+        .encode_to_vec()
+        .into()
 }
 
-pub fn decode_entry(bytes: Bytes) -> Result<(u64, Bytes), DecodeError> {
+pub fn decode_entry(bytes: Bytes) -> Result<(ClusterTime, Bytes), DecodeError> {
     if bytes.len() > ENTRY_BYTES_MAX {
         return Err(DecodeError::malformed(
             "entry",
@@ -118,7 +120,7 @@ pub fn decode_entry(bytes: Bytes) -> Result<(u64, Bytes), DecodeError> {
         ));
     }
     let entry = decode_message::<wire::Entry>("entry", bytes)?;
-    Ok((entry.monotonic_ms, entry.request))
+    Ok((ClusterTime::from_millis(entry.monotonic_ms), entry.request))
 }
 
 fn decode_message<M: Message + Default>(

@@ -28,7 +28,7 @@ use crate::log::{HardState, InstallPlan, LogStart};
 use crate::manifest::{decode_reference, metadata};
 use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
-use crate::types::{Addresses, ConfState, SnapshotId};
+use crate::types::{Addresses, ClusterTime, ConfState, SnapshotId, UnixTime};
 
 fn id() -> SnapshotId {
     SnapshotId::of(b"manifest")
@@ -112,7 +112,7 @@ fn manifest() -> Manifest {
             part("CURRENT", 16),
             part("OPTIONS-000007", 0),
         ],
-        created_unix_ms: 1_700_000_000_000,
+        created_at: UnixTime::from_millis(1_700_000_000_000),
     }
 }
 
@@ -292,8 +292,8 @@ fn answers() {
 #[test]
 fn entries() {
     let examples = vec![
-        ("time-only", encode_entry(1_700_000_000_000, b"").to_vec()),
-        ("request", encode_entry(5, b"request").to_vec()),
+        ("time-only", encode_entry(ClusterTime::from_millis(1_700_000_000_000), b"").to_vec()),
+        ("request", encode_entry(ClusterTime::from_millis(5), b"request").to_vec()),
     ];
     Target::new("entry", examples).run(|input| {
         let decode = |bytes: &[u8]| decode_entry(Bytes::copy_from_slice(bytes));
@@ -379,7 +379,7 @@ fn pull_records() {
         message_bytes: 9,
         counters: PullCounters { received: 10, resumes: 2, ..Default::default() },
         state: TransferState::Pulling,
-        finished_unix_ms: 0,
+        finished_at: UnixTime::ZERO,
         verified: ChunkSet::new(3),
         complete,
         incomplete: vec![IncompletePart { part: 1, chunks }],
@@ -416,8 +416,8 @@ fn statuses_of_pulls() {
         received_bytes: 12,
         stall_reason: "silence".to_owned(),
         message_bytes: 13,
-        started_unix_ms: 14,
-        finished_unix_ms: 15,
+        started_at: UnixTime::from_millis(14),
+        finished_at: UnixTime::from_millis(15),
     };
     let examples = vec![
         ("installed", encode_last_status(&status(TransferState::Installed)).to_vec()),

@@ -5,7 +5,7 @@ use bincode::{BorrowDecode, Encode};
 use ratoon_api::proto::DecodeError;
 
 use super::local;
-use crate::types::{self, CommitTime, NodeId};
+use crate::types::{self, ClusterTime, CommitTime, NodeId};
 
 pub trait Row: Encode {
     /// Name of the row in errors.
@@ -66,7 +66,7 @@ impl Applied {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct ClockSteps {
     /// Monotonic time of the last change of the difference between the clocks; 0: none.
-    pub era_began_ms: u64,
+    pub era_began: ClusterTime,
     /// How far the time of day was set back. Forward steps only undo that, until they add up to
     /// this.
     pub behind_ms: u64,
@@ -79,7 +79,7 @@ pub struct UnconfirmedStep {
     /// The size of the step; 0: there is no step.
     pub by_ms: u64,
     /// Monotonic time of the last forward step that was added to `by_ms`.
-    pub since_ms: u64,
+    pub since: ClusterTime,
 }
 
 /// An enrolled node; its id is the key.

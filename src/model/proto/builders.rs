@@ -1,11 +1,14 @@
 //! Short constructors for tests and the simulation. In a real cluster, only clients send these commands.
 
+use std::time::Duration;
+
 use crate::proto::v1;
 use crate::types::{
     CloneCollection, CollectionName, Command, CreateTag, DeleteRange, Dependants, MembershipChange,
     MergeOptions, Name, NodeId, OnConflict, Revision, Scope, SettingsChange,
 };
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 
 impl Command {
     pub fn delete_range(range: DeleteRange) -> Command {
@@ -41,14 +44,23 @@ impl Command {
         v1::ConfigureNamespaceRequest { file_store, ..configure(namespace) }.into()
     }
 
-    pub fn set_ttl(scope: &str, ttl_ms: u64) -> Command {
-        let ttl_ms = Some(ttl_ms);
+    pub fn set_ttl(scope: &str, ttl: Duration) -> Command {
+        let ttl = Some(ttl);
         if !scope.contains('/') {
-            return v1::ConfigureNamespaceRequest { ttl_ms, ..configure(scope) }.into();
+            return v1::ConfigureNamespaceRequest {
+                ttl_ms: ttl.map(milliseconds),
+                ..configure(scope)
+            }
+            .into();
         }
 
         let collection = field(scope.parse().expect("the name is valid"));
-        v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() }.into()
+        v1::ConfigureCollectionRequest {
+            collection,
+            ttl_ms: ttl.map(milliseconds),
+            ..Default::default()
+        }
+        .into()
     }
 
     pub fn clone_namespace(source: Name, target: Name, revision: Revision) -> Command {
@@ -115,8 +127,8 @@ impl Command {
         v1::DropTagRequest { collection, tag, ..Default::default() }.into()
     }
 
-    pub fn create_tag_with_ttl(tag: CreateTag, ttl_ms: u64) -> Command {
-        v1::CreateTagRequest { ttl_ms, ..(&tag).into() }.into()
+    pub fn create_tag_with_ttl(tag: CreateTag, ttl: Duration) -> Command {
+        v1::CreateTagRequest { ttl_ms: milliseconds(ttl), ..(&tag).into() }.into()
     }
 
     pub fn merge_clone(clone: CollectionName, on_conflict: OnConflict, step_rows: u32) -> Command {

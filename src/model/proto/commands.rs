@@ -1,6 +1,9 @@
 //! Builds the commands that nodes send, from the types of this crate. Nothing here validates.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 
 use super::internal::v1 as internal;
 use super::keyring::encode_keyring;
@@ -28,13 +31,13 @@ impl Command {
         Command::Batch((&batch).into())
     }
 
-    pub fn create_access_token(token: &BearerToken, ttl_ms: u64, grants: Vec<String>) -> Command {
+    pub fn create_access_token(token: &BearerToken, ttl: Duration, grants: Vec<String>) -> Command {
         let client = token.client.to_string();
         let secret_hash = token.hash().to_vec().into();
         Command::CreateAccessToken(internal::CreateAccessToken {
             client,
             secret_hash,
-            ttl_ms,
+            ttl_ms: milliseconds(ttl),
             grants,
         })
     }
@@ -61,11 +64,11 @@ impl Command {
             with_content: slot.with_content,
             ..Default::default()
         };
-        let SetSlot { lag_ms_max, published_ms, is_mirror, .. } = slot;
+        let SetSlot { lag_max, published_at, is_mirror, .. } = slot;
         Command::SetSlot(internal::SetSlot {
             watch: Some(watch),
-            lag_ms_max,
-            published_ms,
+            lag_ms_max: milliseconds(lag_max),
+            published_ms: published_at.as_millis(),
             is_mirror,
         })
     }
@@ -130,12 +133,17 @@ impl Command {
 
     pub fn create_token(
         secret_hash: [u8; 32],
-        ttl_ms: u64,
+        ttl: Duration,
         learner: bool,
         host: String,
     ) -> Command {
         let secret_hash = Bytes::copy_from_slice(&secret_hash);
-        Command::CreateToken(internal::CreateToken { secret_hash, ttl_ms, learner, host })
+        Command::CreateToken(internal::CreateToken {
+            secret_hash,
+            ttl_ms: milliseconds(ttl),
+            learner,
+            host,
+        })
     }
 
     pub fn revoke_token(id: TokenId) -> Command {

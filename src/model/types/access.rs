@@ -94,7 +94,7 @@ impl AccessToken {
     /// Whether the access token has expired. Like a join token, it expires when either clock says
     /// so.
     pub fn has_expired(&self, now: CommitTime) -> bool {
-        self.expires.monotonic_ms <= now.monotonic_ms || self.expires.unix_ms <= now.unix_ms
+        self.expires.monotonic <= now.monotonic || self.expires.unix <= now.unix
     }
 }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{Code, Failure, NodeId};
 use crate::messages::internal::v1::TakeOver;
 pub use crate::messages::internal::v1::{JoinKeys, Keyring, NodeKeys};
+use crate::types::UnixTime;
 
 /// What the certificate of a node states: its id, and the hash of its public key.
 pub type NodeKey = (NodeId, [u8; 32]);
@@ -33,12 +34,16 @@ impl Keyring {
     }
 
     /// The keyring after a rotation, for which the caller still has to make the new authority.
-    /// Until `grace_ends_unix_ms`, client certificates of the current authority need no renewal.
-    pub fn rotated(&self, grace_ends_unix_ms: u64) -> Keyring {
+    /// Until `grace_ends_at`, client certificates of the current authority need no renewal.
+    pub fn rotated(&self, grace_ends_at: UnixTime) -> Keyring {
         let rotations = self.rotations + 1;
         let previous_ca_certificate = self.ca_certificate.clone();
-        let mut next =
-            Keyring { rotations, previous_ca_certificate, grace_ends_unix_ms, ..self.clone() };
+        let mut next = Keyring {
+            rotations,
+            previous_ca_certificate,
+            grace_ends_unix_ms: grace_ends_at.as_millis(),
+            ..self.clone()
+        };
         if let Some(take_over) = &mut next.take_over {
             // These keys derive from earlier secrets, which a rotation must make worthless.
             take_over.lineage_keys.clear();
@@ -51,7 +56,7 @@ impl Keyring {
     /// old node has.
     pub fn taken_over(&self, first: Keyring, take_over: TakeOver) -> Keyring {
         let Keyring { nodes, last_node, .. } = first;
-        Keyring { nodes, last_node, take_over: Some(take_over), ..self.rotated(0) }
+        Keyring { nodes, last_node, take_over: Some(take_over), ..self.rotated(UnixTime::ZERO) }
     }
 
     /// Returns the authority that has signed a client's certificate, as the number of rotations
@@ -59,10 +64,10 @@ impl Keyring {
     /// certificate must be renewed. `is_signed_by` gets the certificate of an authority.
     pub fn accepted_issuer(
         &self,
-        now_unix_ms: u64,
+        now: UnixTime,
         is_signed_by: impl Fn(&[u8]) -> bool,
     ) -> Option<u64> {
-        let has_grace = now_unix_ms < self.grace_ends_unix_ms;
+        let has_grace = now < UnixTime::from_millis(self.grace_ends_unix_ms);
         if is_signed_by(&self.ca_certificate) {
             Some(self.rotations)
         } else if has_grace && is_signed_by(&self.previous_ca_certificate) {
@@ -121,15 +126,21 @@ mod tests {
     #[test]
     fn the_previous_authority_counts_during_a_grace_time_and_never_after_a_take_over() {
         let old = Keyring { rotations: 3, ca_certificate: "old".into(), ..Keyring::default() };
-        let issuer = |keyring: Keyring, now_unix_ms| {
+        let issuer = |keyring: Keyring, now| {
             let new = Keyring { ca_certificate: "new".into(), ..keyring };
-            [b"old", b"new"].map(|signer| new.accepted_issuer(now_unix_ms, |ca| ca == signer))
+            [b"old", b"new"].map(|signer| new.accepted_issuer(now, |ca| ca == signer))
         };
-        assert_eq!(issuer(old.rotated(10), 9), [Some(3), Some(4)]);
-        assert_eq!(issuer(old.rotated(10), 10), [None, Some(4)]);
+        assert_eq!(
+            issuer(old.rotated(UnixTime::from_millis(10)), UnixTime::from_millis(9)),
+            [Some(3), Some(4)]
+        );
+        assert_eq!(
+            issuer(old.rotated(UnixTime::from_millis(10)), UnixTime::from_millis(10)),
+            [None, Some(4)]
+        );
         let in_grace = Keyring { grace_ends_unix_ms: 10, ..old };
         let successor = in_grace.taken_over(Keyring::default(), TakeOver::default());
-        assert_eq!(issuer(successor, 9), [None, Some(4)]);
+        assert_eq!(issuer(successor, UnixTime::from_millis(9)), [None, Some(4)]);
     }
 
     #[test]

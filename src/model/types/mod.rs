@@ -17,7 +17,7 @@ mod traffic;
 
 pub use ratoon_api::types::*;
 pub use ratoon_snapshot::proto::Now;
-pub use ratoon_snapshot::{Instant, SnapshotId};
+pub use ratoon_snapshot::{Instant, SnapshotId, UnixTime};
 
 pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use certificate::{Issued, Validity};
@@ -32,5 +32,5 @@ pub use nodes::{Addresses, Committed, ConfState, MembershipChange, Node, Payload
 pub use register::Register;
 pub use slot::SetSlot;
 pub use takeover::add_new;
-pub use time::{CommitTime, RunningTime};
+pub use time::{ClusterTime, CommitTime, RunningTime};
 pub use traffic::{BackupTraffic, ChannelProblem, ConnectionSample, Traffic};

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Index, NodeId, SnapshotId, Term};
+use crate::types::ClusterTime;
 
 pub use crate::messages::v1::Addresses;
 
@@ -73,7 +74,7 @@ pub struct Pin {
     /// The snapshot being pulled and its source, once known.
     pub snapshot: Option<(SnapshotId, NodeId)>,
     /// Commit time of the entry that created or renewed it, by the monotonic clock.
-    pub renewed_ms: u64,
+    pub renewed_at: ClusterTime,
 }
 
 /// A committed log entry for the state machine.

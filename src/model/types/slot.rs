@@ -1,6 +1,9 @@
 //! The validated arguments of the command that sets a slot.
 
+use std::time::Duration;
+
 use super::{Index, Name, Scope};
+use crate::types::ClusterTime;
 
 /// The arguments of the command that sets a slot. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug)]
@@ -10,11 +13,11 @@ pub struct SetSlot {
     pub index: Index,
     pub bytes_max: u64,
     pub with_content: bool,
-    /// The longest permitted lag: writes are refused from this long after `published_ms`. 0 means
+    /// The longest permitted lag: writes are refused from this long after `published_at`. 0 means
     /// no limit.
-    pub lag_ms_max: u64,
+    pub lag_max: Duration,
     /// The monotonic time whose content the slot's mirror has published; 0: none yet.
-    pub published_ms: u64,
+    pub published_at: ClusterTime,
     pub is_mirror: bool,
 }
 
@@ -26,8 +29,8 @@ impl SetSlot {
             index,
             bytes_max: 0,
             with_content: false,
-            lag_ms_max: 0,
-            published_ms: 0,
+            lag_max: Duration::ZERO,
+            published_at: ClusterTime::ZERO,
             is_mirror: false,
         }
     }

@@ -1,7 +1,19 @@
 //! The clocks of a machine and of the cluster. Rows contain these times, so a change of them needs a new
 //! format.
 
-use bincode::{BorrowDecode, Encode};
+use std::time::Duration;
+
+use bincode::{BorrowDecode, Decode, Encode};
+use ratoon_api::parse::milliseconds;
+
+use super::UnixTime;
+
+ratoon_snapshot::clock_reading! {
+    /// A time by one of the two clocks of the replicated state that never go backwards. It is the same
+    /// on all nodes.
+    #[derive(Encode, Decode)]
+    ClusterTime
+}
 
 /// The commit time of an entry by the clocks of the replicated state. They differ only after a
 /// machine's clock was wrong, or while a step (jump) of the wall-clock time is not confirmed: see
@@ -9,37 +21,37 @@ use bincode::{BorrowDecode, Encode};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, BorrowDecode)]
 pub struct CommitTime {
     /// Running time, and confirmed forward steps. Never decreases.
-    pub monotonic_ms: u64,
+    pub monotonic: ClusterTime,
     /// Running time, and all forward steps. Never decreases.
-    pub assumed_ms: u64,
+    pub assumed: ClusterTime,
     /// The wall-clock time, for display. May go backwards.
-    pub unix_ms: u64,
+    pub unix: UnixTime,
 }
 
 impl CommitTime {
     /// The time at which a cluster is created.
-    pub fn new(unix_ms: u64) -> CommitTime {
-        CommitTime { monotonic_ms: unix_ms, assumed_ms: unix_ms, unix_ms }
+    pub fn new(unix: UnixTime) -> CommitTime {
+        let start = ClusterTime::from_millis(unix.as_millis());
+        CommitTime { monotonic: start, assumed: start, unix }
     }
 
-    /// The time `ms` later.
-    pub fn after(self, ms: u64) -> CommitTime {
-        self.shifted(RunningTime { ms, assumed_ahead_ms: 0 })
+    pub fn after(self, duration: Duration) -> CommitTime {
+        self.shifted(RunningTime { ms: milliseconds(duration), assumed_ahead_ms: 0 })
     }
 
     pub fn shifted(self, by: RunningTime) -> CommitTime {
         CommitTime {
-            monotonic_ms: self.monotonic_ms.saturating_add(by.ms),
-            assumed_ms: self.assumed_ms.saturating_add(by.assumed_ms()),
-            unix_ms: self.unix_ms.saturating_add(by.assumed_ms()),
+            monotonic: self.monotonic + Duration::from_millis(by.ms),
+            assumed: self.assumed + Duration::from_millis(by.assumed_ms()),
+            unix: self.unix + Duration::from_millis(by.assumed_ms()),
         }
     }
 
     /// The time since an earlier commit.
     pub fn since(self, earlier: CommitTime) -> RunningTime {
         RunningTime::new(
-            self.monotonic_ms.saturating_sub(earlier.monotonic_ms),
-            self.assumed_ms.saturating_sub(earlier.assumed_ms),
+            milliseconds(self.monotonic - earlier.monotonic),
+            milliseconds(self.assumed - earlier.assumed),
         )
     }
 
@@ -47,8 +59,8 @@ impl CommitTime {
     /// behind.
     pub fn not_before(self, other: CommitTime) -> CommitTime {
         CommitTime {
-            monotonic_ms: self.monotonic_ms.max(other.monotonic_ms),
-            assumed_ms: self.assumed_ms.max(other.assumed_ms),
+            monotonic: self.monotonic.max(other.monotonic),
+            assumed: self.assumed.max(other.assumed),
             ..self
         }
     }
@@ -57,16 +69,16 @@ impl CommitTime {
     /// ahead.
     pub fn not_after(self, other: CommitTime) -> CommitTime {
         CommitTime {
-            monotonic_ms: self.monotonic_ms.min(other.monotonic_ms),
-            assumed_ms: self.assumed_ms.min(other.assumed_ms),
+            monotonic: self.monotonic.min(other.monotonic),
+            assumed: self.assumed.min(other.assumed),
             ..self
         }
     }
 
-    /// The expiry of something that lasts for `ms` from now on.
-    pub fn deadline(self, ms: u64) -> RunningTime {
-        let end = self.after(ms);
-        RunningTime::new(end.monotonic_ms, end.assumed_ms)
+    /// The expiry of something that lasts for `lifetime` from now on.
+    pub fn deadline(self, lifetime: Duration) -> RunningTime {
+        let end = self.after(lifetime);
+        RunningTime::new(end.monotonic.as_millis(), end.assumed.as_millis())
     }
 }
 
@@ -104,14 +116,14 @@ impl RunningTime {
 
     /// Whether both clocks have reached this time. Once that is true, it stays true.
     pub fn has_passed(self, now: CommitTime) -> bool {
-        self.ms <= now.monotonic_ms && self.assumed_ms() <= now.assumed_ms
+        self.ms <= now.monotonic.as_millis() && self.assumed_ms() <= now.assumed.as_millis()
     }
 
     /// The wall-clock time at which it passes, for display.
-    pub fn unix_at(self, now: CommitTime) -> u64 {
-        let left_ms = |end_ms: u64, now_ms: u64| end_ms.wrapping_sub(now_ms).cast_signed();
+    pub fn unix_at(self, now: CommitTime) -> UnixTime {
         let left_ms =
-            left_ms(self.ms, now.monotonic_ms).max(left_ms(self.assumed_ms(), now.assumed_ms));
-        now.unix_ms.saturating_add_signed(left_ms)
+            |end_ms: u64, now: ClusterTime| end_ms.wrapping_sub(now.as_millis()).cast_signed();
+        let left_ms = left_ms(self.ms, now.monotonic).max(left_ms(self.assumed_ms(), now.assumed));
+        UnixTime::from_millis(now.unix.as_millis().saturating_add_signed(left_ms))
     }
 }

@@ -19,6 +19,7 @@ mod write;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use content::Peer;
 pub use error::TransportError;
@@ -80,7 +81,7 @@ impl Transport {
         self.pool.keep(&others);
         let is_in_use = |peer: &Arc<Peer>| Arc::strong_count(peer) > 1;
         self.peers.lock().retain(|node, peer| others.contains_key(node) || is_in_use(peer));
-        self.partials.lock().expire(self.elapsed_ms());
+        self.partials.lock().expire(self.elapsed());
     }
 
     /// The state of the channel to a node at its bulk address.
@@ -115,8 +116,8 @@ impl Transport {
         self.endpoint.close().await;
     }
 
-    fn elapsed_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+    fn elapsed(&self) -> Duration {
+        self.started.elapsed()
     }
 
     fn others(&self) -> BTreeMap<NodeId, String> {

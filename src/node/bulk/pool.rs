@@ -8,9 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
 use ratoon_core::replica::Dialled;
-use ratoon_model::limits::{
-    CHANNEL_DOWN_MS, HANDSHAKE_TIMEOUT, RECONNECT_MS_MAX, RECONNECT_MS_MIN,
-};
+use ratoon_model::limits::{CHANNEL_DOWN_AFTER, HANDSHAKE_TIMEOUT, RECONNECT_MAX, RECONNECT_MIN};
 use ratoon_model::types::{ChannelProblem, NodeId};
 use ratoon_net::{Connection, Endpoint};
 use tokio::runtime::Handle;
@@ -22,7 +20,7 @@ use super::TransportError;
 
 /// The age at which a handshake counts as slow. By then it has begun to back off, and a new
 /// handshake is faster.
-const SLOW_HANDSHAKE: Duration = Duration::from_millis(RECONNECT_MS_MAX);
+const SLOW_HANDSHAKE: Duration = RECONNECT_MAX;
 
 pub(super) struct Pool {
     endpoint: Endpoint,
@@ -94,7 +92,7 @@ impl Pool {
                 Link::Down { since, reason } => (*since, reason.clone()),
             };
             let deadline = match patience {
-                Patience::UntilFailed => since + Duration::from_millis(CHANNEL_DOWN_MS),
+                Patience::UntilFailed => since + CHANNEL_DOWN_AFTER,
                 Patience::Handshake => began + HANDSHAKE_TIMEOUT,
             };
             if !matches!(timeout_at(deadline, link.changed()).await, Ok(Ok(()))) {
@@ -133,12 +131,12 @@ impl Pool {
 }
 
 async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc<Route>) {
-    let mut backoff = Backoff::new(RECONNECT_MS_MIN, RECONNECT_MS_MAX);
-    let mut pause_ms = 0;
+    let mut backoff = Backoff::new(RECONNECT_MIN, RECONNECT_MAX);
+    let mut pause = Duration::ZERO;
     let mut since = Instant::now();
     loop {
         let attempt = async {
-            sleep(Duration::from_millis(pause_ms)).await;
+            sleep(pause).await;
             endpoint.connect(node, &address).await
         };
 
@@ -147,7 +145,7 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
         let prompted = async {
             let began = Instant::now();
             route.is_back.notified().await;
-            if pause_ms == 0 && began.elapsed() < SLOW_HANDSHAKE {
+            if pause.is_zero() && began.elapsed() < SLOW_HANDSHAKE {
                 // Both nodes have dialled at the same time.
                 std::future::pending::<()>().await;
             }
@@ -161,7 +159,7 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
             result = prompted => result,
         };
 
-        pause_ms = backoff.next_ms();
+        pause = backoff.next_pause();
         let error = match result {
             Ok(connection) => {
                 let connected = Instant::now();
@@ -169,9 +167,9 @@ async fn keep_link(endpoint: Endpoint, node: NodeId, address: String, route: Arc
                 let error = connection.closed().await;
                 since = Instant::now();
                 // Avoid dialling in a busy loop if the node closes every connection immediately.
-                if since - connected > Duration::from_millis(RECONNECT_MS_MIN) {
+                if since - connected > RECONNECT_MIN {
                     backoff.reset();
-                    pause_ms = 0;
+                    pause = Duration::ZERO;
                 }
                 error
             }

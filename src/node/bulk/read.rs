@@ -133,7 +133,7 @@ impl Drop for Resumable<'_> {
         let Transport { node, partials, .. } = self.transport;
         let piece = Piece { digest: self.key, size, offset: 0, bytes: bytes.freeze() };
         // If it is refused, the next read starts at the beginning.
-        let _kept = partials.lock().add(node, piece, self.transport.elapsed_ms());
+        let _kept = partials.lock().add(node, piece, self.transport.elapsed());
     }
 }
 

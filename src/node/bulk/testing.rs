@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_core::replica::AddressBook;
 use ratoon_model::pack::PackId;
-use ratoon_model::types::{Addresses, Digest, Failure, NodeId};
+use ratoon_model::types::{Addresses, ClusterTime, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
 use ratoon_snapshot::runtime::SenderHandle;
@@ -96,7 +96,7 @@ impl Holder for MemoryPacks {
 }
 
 pub fn pack_id(content: &[u8]) -> PackId {
-    PackId { deadline_ms: 0, digest: Digest::of(content) }
+    PackId { deadline: ClusterTime::ZERO, digest: Digest::of(content) }
 }
 
 /// Returns test content in which no byte is 0.

@@ -13,7 +13,7 @@ use ratoon_core::features::files::Piece;
 use ratoon_model::codec::bulk::{
     BulkRequest, ContentResponse, WriteRequest, encode_content_response,
 };
-use ratoon_model::limits::RECONNECT_MS_MIN;
+use ratoon_model::limits::RECONNECT_MIN;
 use ratoon_model::pack::PackId;
 use ratoon_model::types::{Failure, NodeId};
 use ratoon_net::{NetError, RecvStream, SendStream};
@@ -69,7 +69,7 @@ impl Transport {
                     Ok(ContentResponse::ResumeAt(offset)) if offset < request.size => offset,
                     Ok(_) => return Err(TransportError::unexpected_response()),
                     Err(TransportError::Broken(_)) => {
-                        sleep(Duration::from_millis(RECONNECT_MS_MIN)).await;
+                        sleep(RECONNECT_MIN).await;
                         request.size
                     }
                     Err(error) => return Err(error),
@@ -214,7 +214,7 @@ impl Transport {
 
             let bytes = bytes.freeze();
             let piece = Piece { digest: pack.digest, size, offset, bytes: bytes.clone() };
-            let added = self.partials.lock().add(&writer, piece, self.elapsed_ms());
+            let added = self.partials.lock().add(&writer, piece, self.elapsed());
             let Ok(complete) = added else { return Ok(None) };
             offset += bytes.len();
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_client::status::http_status;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Name};
@@ -43,7 +44,8 @@ struct Load {
 }
 
 impl Recent {
-    pub fn add(&mut self, now_ms: u64, trace: &Trace, took: Duration) {
+    pub fn add(&mut self, uptime: Duration, trace: &Trace, took: Duration) {
+        let now_ms = milliseconds(uptime);
         let number = now_ms / SAMPLE_MS;
         if self.samples.back().is_none_or(|last| last.number < number) {
             self.samples.retain(|sample| sample.number + SAMPLES >= number);
@@ -73,7 +75,8 @@ impl Recent {
     }
 
     /// All complete samples, including empty samples.
-    pub fn samples(&self, now_ms: u64) -> Vec<v1::RequestSample> {
+    pub fn samples(&self, uptime: Duration) -> Vec<v1::RequestSample> {
+        let now_ms = milliseconds(uptime);
         let running = now_ms / SAMPLE_MS;
         let empty = Sample::default();
         let per_second = |count: u64| count as f64 * 1_000.0 / SAMPLE_MS as f64;
@@ -92,7 +95,8 @@ impl Recent {
     }
 
     /// Returns the load per client: first the clients with refused requests, then the busiest.
-    pub fn clients(&self, now_ms: u64) -> Vec<v1::ClientLoad> {
+    pub fn clients(&self, uptime: Duration) -> Vec<v1::ClientLoad> {
+        let now_ms = milliseconds(uptime);
         let first_window = (now_ms / CLIENT_WINDOW_MS).saturating_sub(1);
         let seconds = (now_ms - first_window * CLIENT_WINDOW_MS).max(1_000) as f64 / 1_000.0;
         let mut sums = BTreeMap::<&Name, v1::ClientLoad>::new();
@@ -147,8 +151,8 @@ mod tests {
     #[test]
     fn idle_seconds_are_samples_too_and_a_missing_record_is_no_failure() {
         let mut recent = Recent::default();
-        recent.add(1_000, &trace("a", Some(Code::RecordNotFound)), Duration::ZERO);
-        recent.add(11_000, &trace("a", Some(Code::NoQuorum)), Duration::ZERO);
+        recent.add(Duration::from_secs(1), &trace("a", Some(Code::RecordNotFound)), Duration::ZERO);
+        recent.add(Duration::from_secs(11), &trace("a", Some(Code::NoQuorum)), Duration::ZERO);
         let rates = |now_ms| {
             Vec::from_iter(
                 recent
@@ -157,20 +161,24 @@ mod tests {
                     .map(|sample| (sample.requests_per_second, sample.failures_per_second)),
             )
         };
-        assert_eq!(rates(16_000), [(0.2, 0.0), (0.0, 0.0), (0.2, 0.2)]);
-        assert_eq!(rates(3_600_000), [(0.0, 0.0); 60]);
+        assert_eq!(rates(Duration::from_secs(16)), [(0.2, 0.0), (0.0, 0.0), (0.2, 0.2)]);
+        assert_eq!(rates(Duration::from_hours(1)), [(0.0, 0.0); 60]);
     }
 
     #[test]
     fn a_refused_client_comes_first_and_is_forgotten_within_two_windows() {
         let mut recent = Recent::default();
-        recent.add(1_000, &trace("busy", None), Duration::from_secs(20));
-        recent.add(1_000, &trace("refused", Some(Code::Overloaded)), Duration::ZERO);
-        let clients = recent.clients(20_000);
+        recent.add(Duration::from_secs(1), &trace("busy", None), Duration::from_secs(20));
+        recent.add(
+            Duration::from_secs(1),
+            &trace("refused", Some(Code::Overloaded)),
+            Duration::ZERO,
+        );
+        let clients = recent.clients(Duration::from_secs(20));
         assert_eq!(
             (&*clients[0].client, &*clients[1].client, clients[1].in_progress),
             ("refused", "busy", 1.0)
         );
-        assert!(recent.clients(30_000).is_empty());
+        assert!(recent.clients(Duration::from_secs(30)).is_empty());
     }
 }

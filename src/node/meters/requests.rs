@@ -98,8 +98,8 @@ impl Requests {
 
     pub fn recent(&self) -> (Vec<v1::RequestSample>, Vec<v1::ClientLoad>) {
         let counts = self.counts.lock();
-        let now_ms = self.started.elapsed().as_millis() as u64;
-        (counts.recent.samples(now_ms), counts.recent.clients(now_ms))
+        let uptime = self.started.elapsed();
+        (counts.recent.samples(uptime), counts.recent.clients(uptime))
     }
 }
 
@@ -122,7 +122,7 @@ impl Drop for Running<'_> {
                 "took_ms" => took.as_millis() as u64, "stages_ms" => stages_text(&trace, took));
         }
         let mut counts = requests.counts.lock();
-        counts.recent.add((now - requests.started).as_millis() as u64, &trace, took);
+        counts.recent.add(now - requests.started, &trace, took);
         let of_method = counts.by_method.entry((self.protocol, method)).or_default();
         of_method.durations.observe(took);
         *of_method.results.entry(result).or_default() += 1;

@@ -15,7 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 use ratoon_core::replica::Collected;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::peer_channel::State;
-use ratoon_model::types::NodeId;
+use ratoon_model::types::{NodeId, UnixTime};
 
 pub(super) use labelled::Timings;
 
@@ -45,7 +45,7 @@ pub(super) struct Sources {
     pub repaired_packs: u64,
     pub lost_log_lines: u64,
     pub backups: Vec<v1::Backup>,
-    pub now_unix_ms: u64,
+    pub now: UnixTime,
     pub timings: Timings,
 }
 
@@ -291,7 +291,7 @@ fn collected(figures: &Collected) -> Vec<Metric> {
 
 /// Sums and maxima, because the metrics need no authentication and must not name collections.
 fn files(sources: &Sources) -> Vec<Metric> {
-    let Sources { files, backups, status, now_unix_ms, .. } = sources;
+    let Sources { files, backups, status, now, .. } = sources;
     let scheduled = || backups.iter().filter(|it| it.every_ms > 0);
     let oldest =
         scheduled().map(|it| it.progress.as_ref().map_or(0, |it| it.current_unix_ms)).min();
@@ -326,7 +326,7 @@ fn files(sources: &Sources) -> Vec<Metric> {
             "ratoon_backup_age_seconds",
             "Time since the most outdated scheduled backup was up to date; up to 30 in an \
              idle cluster.",
-            oldest.map_or(0, |it| now_unix_ms.saturating_sub(it) / 1000),
+            oldest.map_or(0, |it| now.since(UnixTime::from_millis(it)).as_secs()),
         ),
     ]
 }

@@ -10,6 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
 use ratoon_model::limits::{KIB, RAFT_IDLE_TIMEOUT};
+use ratoon_model::types;
+use ratoon_model::types::UnixTime;
 use ratoon_net::{Connection, NetError};
 use slog::{Logger, warn};
 use tokio::time::{Instant, timeout};
@@ -34,7 +36,7 @@ pub(super) struct Claims {
 #[derive(Clone)]
 struct Accepted {
     connection: Connection,
-    arrived_ms: u64,
+    arrived_at: types::Instant,
 }
 
 /// An accepted connection. Later connections are compared with it until this guard is dropped.
@@ -48,14 +50,14 @@ pub(super) struct Registration<'a> {
 impl Claims {
     pub fn new() -> Claims {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let started_unix_ms = since_epoch.as_millis() as u64;
-        let own = ProcessId { started_unix_ms, random: rand::random() };
+        let started_at = UnixTime::ZERO + since_epoch;
+        let own = ProcessId { started_at, random: rand::random() };
         Claims { own, began: Instant::now(), accepted: Mutex::default() }
     }
 
     pub fn register(&self, connection: &Connection) -> Registration<'_> {
-        let arrived_ms = self.began.elapsed().as_millis() as u64;
-        let accepted = Accepted { connection: connection.clone(), arrived_ms };
+        let arrived_at = types::Instant::ZERO + self.began.elapsed();
+        let accepted = Accepted { connection: connection.clone(), arrived_at };
         let is_rival = |earlier: &&Accepted| {
             earlier.connection.peer() == connection.peer()
                 && earlier.connection.remote_address() != connection.remote_address()
@@ -104,7 +106,7 @@ impl Accepted {
     async fn claim(&self) -> Claim {
         let answer = ask(&self.connection, IDENTIFY).await;
         let process = answer.and_then(|answer| ProcessId::decode(&answer));
-        Claim { process, arrived_ms: self.arrived_ms }
+        Claim { process, arrived_at: self.arrived_at }
     }
 }
 

@@ -1,13 +1,16 @@
 //! The clock of the replicated state while a node leads: it follows the clocks of the machines, and
 //! a clock that is wrong expires nothing.
 
+use std::time::Duration;
+
 use raft::eraftpb::MessageType;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::limits::{CLOCK_SKEW_MS_MAX, CLOCK_STEP_MS_MIN};
 use ratoon_model::storage::LogStorage as _;
-use ratoon_model::types::{ConfState, Role};
+use ratoon_model::types::{ClusterTime, ConfState, Role, UnixTime};
 
 use super::{ELECTION_TICKS, START, TICK_MS, Tester, boot, message, start};
-use crate::clock::TIME_STEP_MS_MAX;
+use crate::clock::TIME_STEP_MAX;
 use crate::config::Boot;
 use crate::io::{Input, Output};
 
@@ -18,7 +21,8 @@ impl Tester {
     /// The only node of its cluster, after a restart with this clock.
     fn alone(unix_ms: i64) -> Tester {
         let mut node = Tester::new(1);
-        node.now.unix_ms = node.now.unix_ms.saturating_add_signed(unix_ms);
+        node.now.unix =
+            UnixTime::from_millis(node.now.unix.as_millis().saturating_add_signed(unix_ms));
         let conf_state = ConfState { voters: vec![1], ..ConfState::default() };
         let boot = boot(node.log.hard_state(), START.index);
         let boot = Boot { conf_state, time: node.clock.time, ..boot };
@@ -30,7 +34,8 @@ impl Tester {
 
     /// Sets the clock of the machine, and waits for a tick.
     fn set_clock(&mut self, by_ms: i64) {
-        self.now.unix_ms = self.now.unix_ms.saturating_add_signed(by_ms);
+        self.now.unix =
+            UnixTime::from_millis(self.now.unix.as_millis().saturating_add_signed(by_ms));
         self.ticks(1);
     }
 
@@ -39,7 +44,8 @@ impl Tester {
     #[track_caller]
     fn assert_ahead(&mut self, ahead_ms: i64) {
         self.write(10);
-        let difference = self.clock.time.unix_ms.wrapping_sub(self.now.unix_ms).cast_signed();
+        let difference =
+            self.clock.time.unix.as_millis().wrapping_sub(self.now.unix.as_millis()).cast_signed();
         assert!(difference.abs_diff(ahead_ms) <= TICK_MS, "{difference} ms, not {ahead_ms}");
     }
 
@@ -52,8 +58,8 @@ impl Tester {
         self.input(input);
     }
 
-    fn unconfirmed_ms(&self) -> u64 {
-        self.clock.clock.unconfirmed_ms()
+    fn unconfirmed(&self) -> u64 {
+        milliseconds(self.clock.clock.unconfirmed())
     }
 }
 
@@ -67,41 +73,41 @@ fn a_pause_of_a_virtual_machine() {
     let mut node = Tester::alone(0);
     node.set_clock(8 * HOUR_MS);
     node.assert_ahead(0);
-    assert!(is_near(node.unconfirmed_ms(), 8 * HOUR_MS), "{:?}", node.clock);
+    assert!(is_near(node.unconfirmed(), 8 * HOUR_MS), "{:?}", node.clock);
 }
 
 #[test]
 fn late_ntp() {
     let mut node = Tester::alone(-2 * HOUR_MS);
     node.assert_ahead(0);
-    let began_ms = node.clock.time.monotonic_ms;
+    let began = node.clock.time.monotonic;
     node.ticks(10);
     node.set_clock(2 * HOUR_MS);
     node.assert_ahead(0);
-    assert_eq!(node.unconfirmed_ms(), 0, "the clock only returned");
-    assert!(is_near(node.clock.time.monotonic_ms - began_ms, 11 * TICK_MS as i64));
+    assert_eq!(node.unconfirmed(), 0, "the clock only returned");
+    assert!(is_near(milliseconds(node.clock.time.monotonic - began), 11 * TICK_MS as i64));
 }
 
 #[test]
 fn a_restart_of_a_few_minutes_needs_no_confirmation() {
     let mut node = Tester::alone(CLOCK_STEP_MS_MIN as i64 - 1_000);
     node.assert_ahead(0);
-    assert_eq!(node.unconfirmed_ms(), 0);
+    assert_eq!(node.unconfirmed(), 0);
 }
 
 #[test]
 fn a_leader_waits_for_the_right_time_after_an_outage_of_all_nodes() {
     for (off_ms, unconfirmed_ms) in [(5 * 60_000, 0), (8 * HOUR_MS, 8 * HOUR_MS)] {
         let mut leader = Tester { peers: vec![2, 3], ..Tester::new(1) };
-        let before_ms = leader.clock.time.monotonic_ms;
-        leader.now.unix_ms += off_ms as u64;
+        let before = leader.clock.time.monotonic;
+        leader.now.unix += Duration::from_millis(off_ms as u64);
         let first = leader.write(10);
         leader.ticks(3 * ELECTION_TICKS);
         assert!(matches!(leader.answer(first), Some(Ok(_))));
         leader.assert_ahead(0);
-        assert!(is_near(leader.unconfirmed_ms(), unconfirmed_ms), "{:?}", leader.clock);
+        assert!(is_near(leader.unconfirmed(), unconfirmed_ms), "{:?}", leader.clock);
         let aged_ms = (off_ms - unconfirmed_ms) as u64;
-        assert!(leader.clock.time.monotonic_ms - before_ms >= aged_ms);
+        assert!(milliseconds(leader.clock.time.monotonic - before) >= aged_ms);
     }
 }
 
@@ -110,10 +116,10 @@ fn sleep() {
     // Both clocks of the machine advance during the sleep. The node ignores the jump of the
     // monotonic clock, and treats that of the wall clock as an unconfirmed step.
     let mut node = Tester::alone(0);
-    node.now.monotonic_ms += 8 * HOUR_MS as u64;
+    node.now.instant += Duration::from_millis(8 * HOUR_MS as u64);
     node.set_clock(8 * HOUR_MS);
     node.assert_ahead(0);
-    assert!(is_near(node.unconfirmed_ms(), 8 * HOUR_MS), "{:?}", node.clock);
+    assert!(is_near(node.unconfirmed(), 8 * HOUR_MS), "{:?}", node.clock);
 }
 
 #[test]
@@ -123,7 +129,7 @@ fn a_step_of_all_clocks_while_the_nodes_run_is_not_confirmed() {
     leader.set_clock(8 * HOUR_MS);
     leader.ticks(ELECTION_TICKS);
     leader.assert_ahead(0);
-    assert!(is_near(leader.unconfirmed_ms(), 8 * HOUR_MS), "{:?}", leader.clock);
+    assert!(is_near(leader.unconfirmed(), 8 * HOUR_MS), "{:?}", leader.clock);
 }
 
 #[test]
@@ -135,8 +141,8 @@ fn the_clock_of_a_single_leader_is_outvoted() {
         leader.set_clock(by_ms);
         leader.ticks(3 * ELECTION_TICKS);
         leader.assert_ahead(-by_ms);
-        assert_eq!(leader.clock.clock.era_began_ms, 0, "no step was needed");
-        assert!(leader.clock.time.monotonic_ms - before.monotonic_ms < 10_000);
+        assert_eq!(leader.clock.clock.era_began, ClusterTime::ZERO, "no step was needed");
+        assert!(leader.clock.time.monotonic - before.monotonic < Duration::from_secs(10));
     }
 }
 
@@ -155,7 +161,7 @@ fn two_voters_that_disagree() {
         leader.set_clock(ahead_ms);
         leader.ticks(3 * ELECTION_TICKS);
         leader.assert_ahead(-ahead_ms);
-        assert_eq!(leader.unconfirmed_ms(), 0);
+        assert_eq!(leader.unconfirmed(), 0);
     }
 }
 
@@ -166,7 +172,7 @@ fn small_differences_are_followed_without_a_step() {
         node.write(10);
         node.set_clock(by_ms);
         node.assert_ahead(0.max(-by_ms));
-        assert_eq!(node.clock.clock.era_began_ms, 0);
+        assert_eq!(node.clock.clock.era_began, ClusterTime::ZERO);
         // Time stands still until the clock has caught up.
         node.ticks(50);
         node.assert_ahead(0);
@@ -177,7 +183,7 @@ fn small_differences_are_followed_without_a_step() {
 fn an_idle_leader_commits_the_time() {
     let mut node = Tester::alone(0);
     let before = node.core.applied_index();
-    node.ticks((3 * TIME_STEP_MS_MAX / TICK_MS) as usize + 10);
+    node.ticks((3 * milliseconds(TIME_STEP_MAX) / TICK_MS) as usize + 10);
     assert_eq!(node.core.applied_index(), before + 3);
 }
 
@@ -225,8 +231,8 @@ fn a_leader_tells_how_wrong_its_own_clock_is() {
 #[test]
 fn a_follower_judges_its_clock_by_heartbeats_however_old_its_last_entry_is() {
     let mut follower = Tester::follower(2);
-    follower.now.monotonic_ms += HOUR_MS as u64;
-    follower.now.unix_ms += HOUR_MS as u64;
+    follower.now.instant += Duration::from_millis(HOUR_MS as u64);
+    follower.now.unix += Duration::from_millis(HOUR_MS as u64);
     follower.hear_leader(0);
     assert_eq!(follower.core.clock_ahead_ms(), 0);
 

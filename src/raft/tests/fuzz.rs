@@ -8,7 +8,7 @@ use raft::eraftpb::{
 };
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::log::LogEntry;
-use ratoon_model::types::NodeId;
+use ratoon_model::types::{NodeId, UnixTime};
 
 use super::Tester;
 use crate::config::Halt;
@@ -175,7 +175,7 @@ fn conversations_with_a_node() {
         for (to, bytes) in messages.into_iter().take(32) {
             let from = decode_message(&bytes).map_or(1, |message| message.from);
             let report = PeerReport {
-                sent_unix_ms: from,
+                sent_at: UnixTime::from_millis(from),
                 clock_ahead_ms: from.cast_signed(),
                 spare_disk_bytes: from,
                 sync_latency: Some(Duration::from_millis(from)),

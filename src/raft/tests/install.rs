@@ -1,5 +1,7 @@
 //! Installing a snapshot on its receiver.
 
+use std::time::Duration;
+
 use raft::eraftpb::{Message, MessageType};
 use ratoon_model::log::InstallPlan;
 use ratoon_model::storage::LogStorage as _;
@@ -151,7 +153,7 @@ fn raft_is_paused_during_an_install() {
         pins: None,
         nodes: None,
         time: CommitTime::default(),
-        unconfirmed_ms: 0,
+        unconfirmed: Duration::ZERO,
     };
     node.input(late);
     assert_eq!(node.core.applied_index(), 50);

@@ -33,7 +33,8 @@ use ratoon_model::storage::LogStorage as _;
 use ratoon_model::storage::memory::MemoryLog;
 use ratoon_model::types::{
     Addresses, ClusterId, Code, Command, CommitTime, Committed, ConfState, EncodedResponse,
-    Failure, Index, MembershipChange, Node, NodeId, Now, Payload, Pin, Role, Term,
+    Failure, Index, Instant, MembershipChange, Node, NodeId, Now, Payload, Pin, Role, Term,
+    UnixTime,
 };
 use slog::{Discard, Logger, o};
 
@@ -144,8 +145,8 @@ impl Tester {
     fn new(node: u64) -> Tester {
         let hard_state = HardState { term: 1, vote: 0, commit: START.index };
         let log = MemoryLog::create(START, hard_state);
-        let now = Now { monotonic_ms: 0, unix_ms: 1_700_000_000_000 };
-        let time = CommitTime::new(now.unix_ms);
+        let now = Now { instant: Instant::ZERO, unix: UnixTime::from_millis(1_700_000_000_000) };
+        let time = CommitTime::new(now.unix);
         let index = START.index;
         let term = START.term;
         let boot = Boot { time, ..boot(hard_state, index) };
@@ -196,7 +197,7 @@ impl Tester {
 
     /// Lets the time pass until the core asks to be called, and calls it.
     fn time_out(&mut self) {
-        self.now.monotonic_ms = self.core.wake_at().unwrap().as_millis();
+        self.now.instant = self.core.wake_at().unwrap();
         self.run_until_idle().unwrap();
     }
 
@@ -238,7 +239,7 @@ impl Tester {
                 entries.iter().for_each(|entry| self.apply(entry));
                 let pins = Some(self.pins.clone());
                 let time = self.clock.time;
-                let unconfirmed_ms = self.clock.clock.unconfirmed_ms();
+                let unconfirmed_ms = self.clock.clock.unconfirmed();
                 Some(Input::Applied {
                     generation,
                     index,
@@ -246,7 +247,7 @@ impl Tester {
                     pins,
                     nodes,
                     time,
-                    unconfirmed_ms,
+                    unconfirmed: unconfirmed_ms,
                 })
             }
             Output::FlushState { .. } => {
@@ -274,7 +275,7 @@ impl Tester {
         let Payload::Command(bytes) = &entry.payload else { return };
         let Ok((monotonic_ms, request)) = codec::decode_entry(bytes.clone()) else { return };
         self.clock.pass_time(monotonic_ms);
-        let renewed_ms = self.clock.time.monotonic_ms;
+        let renewed_at = self.clock.time.monotonic;
         match codec::decode_request(request).map(|request| request.command) {
             Ok(Command::SetPin(pin)) => {
                 let receiver = NodeId(pin.receiver);
@@ -283,7 +284,7 @@ impl Tester {
                 let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
                 let snapshot = id.map(|id| (ratoon_snapshot::Digest(id), NodeId(pin.source)));
                 self.pins.retain(|pin| pin.receiver != receiver);
-                self.pins.push(Pin { receiver, index, snapshot, renewed_ms });
+                self.pins.push(Pin { receiver, index, snapshot, renewed_at });
             }
             Ok(Command::StepClock(step)) => {
                 self.clock.step(step.by_ms, step.is_confirmed);
@@ -328,9 +329,9 @@ impl Tester {
     fn message_input(&self, message: &Message) -> Input {
         let from = NodeId(message.from);
         let bytes = encode_message(message);
-        let sent_unix_ms = self.now.unix_ms.saturating_add_signed(self.ahead_ms);
+        let sent_unix_ms = self.now.unix.as_millis().saturating_add_signed(self.ahead_ms);
         let report = PeerReport {
-            sent_unix_ms,
+            sent_at: UnixTime::from_millis(sent_unix_ms),
             clock_ahead_ms: 0,
             spare_disk_bytes: self.peer_disk_bytes,
             sync_latency: None,
@@ -346,8 +347,8 @@ impl Tester {
 
     fn ticks(&mut self, count: usize) {
         for _ in 0..count {
-            self.now.monotonic_ms += TICK_MS;
-            self.now.unix_ms += TICK_MS;
+            self.now.instant += Duration::from_millis(TICK_MS);
+            self.now.unix += Duration::from_millis(TICK_MS);
             self.input(Input::Tick);
         }
     }
@@ -451,7 +452,7 @@ fn offer_at(index: Index) -> Offer {
 fn a_log_that_contradicts_the_state_is_an_error() {
     let good = HardState { term: 1, vote: 0, commit: START.index };
     let log = MemoryLog::create(START, good);
-    let now = Now { monotonic_ms: 0, unix_ms: 0 };
+    let now = Now { instant: Instant::ZERO, unix: UnixTime::ZERO };
     let last = START.index;
     let cases = [
         ("the state ends before the log begins", good, last - 1),
@@ -483,7 +484,7 @@ fn a_node_that_cannot_read_its_log_halts_with_that_error() {
         node.log.set_unreadable(true);
         // After some ticks it campaigns, and needs the term of its last entry.
         let halt = (0..100).find_map(|_| {
-            node.now.monotonic_ms += TICK_MS;
+            node.now.instant += Duration::from_millis(TICK_MS);
             node.try_input(input.clone()).err()
         });
         assert!(matches!(halt, Some(Halt::Log(_))), "{input:?}: {halt:?}");

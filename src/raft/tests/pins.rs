@@ -1,7 +1,7 @@
 //! Pins: how long the log is kept for the receiver of a snapshot.
 
 use ratoon_model::codec::encode_request;
-use ratoon_model::types::{Command, Index, NodeId, Pin, Request, Role};
+use ratoon_model::types::{ClusterTime, Command, Index, NodeId, Pin, Request, Role};
 
 use super::snapshots::LEASE_TICKS;
 use super::{ELECTION_TICKS, START, Tester, offer_at, snapshot_at, ticks_in};
@@ -106,8 +106,13 @@ fn a_new_leader_waits_for_the_progress_of_a_pinned_receiver() {
     let offer = offer_at(START.index);
     let snapshot = Some((offer.meta.id, NodeId(2)));
     let receiver = NodeId(4);
-    let renewed_ms = leader.now.unix_ms;
-    leader.pins = vec![Pin { receiver, index: START.index, snapshot, renewed_ms }];
+    let renewed_at = leader.now.unix;
+    leader.pins = vec![Pin {
+        receiver,
+        index: START.index,
+        snapshot,
+        renewed_at: ClusterTime::from_millis(renewed_at.as_millis()),
+    }];
     leader.core.progress.set_pins(&mut leader.core.cx, leader.pins.clone());
     leader.input(Input::SnapshotBuilt(offer));
     leader.ticks(3 * ELECTION_TICKS);

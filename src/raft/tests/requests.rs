@@ -1,5 +1,7 @@
 //! Reads, and requests that wait for a leader.
 
+use std::time::Duration;
+
 use raft::eraftpb::{Message, MessageType};
 use ratoon_model::limits::{APPEND_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX};
 use ratoon_model::log::{HardState, LogWrite};
@@ -121,7 +123,7 @@ fn an_answer_to_a_read_before_a_restart_is_ignored() {
 #[test]
 fn a_learner_that_is_cut_off_knows_no_leader_and_is_not_up_to_date() {
     let mut learner = Tester::follower(4);
-    let begun_at = learner.now.instant();
+    let begun_at = learner.now.instant;
     assert_eq!(learner.core.caught_up_at(), None);
     let probe = learner.take_sent(MessageType::MsgReadIndex).pop().unwrap();
     learner.ticks(2);
@@ -250,12 +252,12 @@ fn a_command_waits_for_the_applier_but_not_for_long() {
     node.holds_applies = true;
     node.together(vec![command(10); 3]);
     let committed = node.core.commit_index();
-    let began_ms = node.now.monotonic_ms;
+    let began = node.now.instant;
     node.request(command(10));
     while node.core.cx.raw.raft.raft_log.last_index() == committed {
         node.time_out();
     }
-    assert_eq!(node.now.monotonic_ms - began_ms, 50);
+    assert_eq!(node.now.instant - began, Duration::from_millis(50));
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn complete(
 }
 
 fn findings_json(found: &Findings) -> Value {
-    let backup_json = |LaterBackup { url, index, unix_ms, epoch }: &LaterBackup| json!({"url": url, "index": index, "unix_ms": unix_ms, "epoch": epoch});
+    let backup_json = |LaterBackup { url, index, unix_time, epoch }: &LaterBackup| json!({"url": url, "index": index, "unix_ms": unix_time.as_millis(), "epoch": epoch});
     json!({
         "cluster_id": found.cluster.to_string(),
         "node": found.node.map(|node| node.0),
@@ -141,7 +141,7 @@ fn findings_json(found: &Findings) -> Value {
         "is_replaced": found.is_replaced,
         "term": found.term,
         "index": found.index,
-        "unix_ms": found.unix_ms,
+        "unix_ms": found.unix_time.as_millis(),
         "commit_index": found.committed,
         "log_corruption": found.log_corruption,
         "state_corruption": found.state_corruption,
@@ -159,7 +159,7 @@ fn findings_text(found: &Findings) -> String {
         format!("{node} of cluster {cluster}, whose voters were {}", voters.join(", ")),
         format!(
             "  has       all writes up to {}, in term {term}",
-            describe::revision(index, found.unix_ms)
+            describe::revision(index, found.unix_time.as_millis())
         ),
         "  may lack  all that was acknowledged after that".to_owned(),
     ];
@@ -176,11 +176,13 @@ fn findings_text(found: &Findings) -> String {
         ));
     }
 
-    lines.extend(found.later_backups.iter().map(|LaterBackup { url, index, unix_ms, .. }| {
-        let reached = describe::revision(*index, *unix_ms);
-        let has = if *index > found.index { "has" } else { "may have" };
-        format!("  backup    {url} {has} more: all writes up to {reached}")
-    }));
+    lines.extend(found.later_backups.iter().map(
+        |LaterBackup { url, index, unix_time, .. }| {
+            let reached = describe::revision(*index, unix_time.as_millis());
+            let has = if *index > found.index { "has" } else { "may have" };
+            format!("  backup    {url} {has} more: all writes up to {reached}")
+        },
+    ));
 
     if let Some(corruption) = &found.log_corruption {
         lines.push(format!(
@@ -208,6 +210,7 @@ fn files_finding(found: &Findings) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::UnixTime;
     use ratoon_model::types::{ClusterId, NodeId};
 
     use super::*;
@@ -223,7 +226,7 @@ mod tests {
                 is_replaced: false,
                 term: 4,
                 index: 90,
-                unix_ms: 0,
+                unix_time: UnixTime::ZERO,
                 committed,
                 log_corruption: None,
                 state_corruption: None,

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use ratoon_cli::address;
 use ratoon_cli::backup::read_key;
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::progress::Progress;
 use ratoon_cli::restore::{BackupPart, Restore};
-use ratoon_cli::{address, parse};
 use ratoon_client::Client;
 use ratoon_core::FEATURES;
 use ratoon_core::features::backups::{self, RestoredChunks};
@@ -30,8 +30,8 @@ use ratoon_core::store::read::{self, describe};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ConfigureNamespaceRequest, StartReplicationRequest};
 use ratoon_model::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, Name, Note, Now, ReplicationAction, Retry,
-    Revision, Scope, Write,
+    ClusterTime, Code, CollectionName, Failure, Index, KeyBounds, Name, Note, Now,
+    ReplicationAction, Retry, Revision, Scope, UnixTime, Write,
 };
 use ratoon_node::ClientRemote;
 use serde_json::json;
@@ -373,12 +373,14 @@ impl Sender<'_> {
 impl Clock for Sender<'_> {
     fn local_time(&self) -> Now {
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let [monotonic_ms, unix_ms] = [self.began.elapsed(), unix].map(parse::milliseconds);
-        Now { monotonic_ms, unix_ms }
+        Now {
+            instant: ratoon_model::types::Instant::ZERO + self.began.elapsed(),
+            unix: UnixTime::ZERO + unix,
+        }
     }
 
-    async fn sleep(&self, ms: u64) {
-        tokio::time::sleep(Duration::from_millis(ms)).await;
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
     }
 }
 
@@ -393,7 +395,7 @@ impl PushSource for &Sender<'_> {
     }
 
     async fn pages(&self, request: PageRequest) -> Result<Vec<Page>, Failure> {
-        Ok(mirrors::state::read_pages(&*self.view, FEATURES, &request, 0)?)
+        Ok(mirrors::state::read_pages(&*self.view, FEATURES, &request, ClusterTime::ZERO)?)
     }
 
     fn chunks(&self) -> &dyn ChunkSource {

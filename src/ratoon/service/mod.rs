@@ -47,7 +47,7 @@ use ratoon_model::proto::v1;
 use ratoon_model::storage::{Generations, StorageError};
 use ratoon_model::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
-    RegisteredClient, Release, Retry,
+    RegisteredClient, Release, Retry, UnixTime,
 };
 use ratoon_net::{
     CertificateAuthority, CertificateFiles, Identity, NetError, PrivateKey, advertised, api_tls,
@@ -138,7 +138,7 @@ async fn create_cluster(
         cluster,
         node: EnrolledNode { id: node, addresses, learner: false, lacks_packs: false, priority: 0 },
         keyring: authority.keyring().clone(),
-        created_unix_ms: unix_ms(),
+        created_at: unix_time(),
         client,
         feature_level,
     };
@@ -551,8 +551,8 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
         jobs: JobOptions {
             collect: StepSizes::default(),
             files: FileOptions {
-                upload_ms: config.files.upload_ms,
-                grace_ms: config.files.grace_ms,
+                upload_ttl: Duration::from_millis(config.files.upload_ms),
+                grace: Duration::from_millis(config.files.grace_ms),
                 packs: PackSizes::default(),
             },
             replications: ReplicationOptions::default(),
@@ -565,12 +565,12 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
                 ..RangeOptions::default()
             },
             scrub: ScrubOptions {
-                every_ms: config.scrub.every_ms,
+                every: Duration::from_millis(config.scrub.every_ms),
                 bytes_per_second: config.scrub.bytes_per_second_max,
                 range_bytes: SCRUB_RANGE_BYTES,
             },
         },
-        catch_up_ms: raft.catch_up_ms,
+        catch_up_wait: Duration::from_millis(raft.catch_up_ms),
         slow_request: (config.log.slow_request_ms > 0)
             .then(|| Duration::from_millis(config.log.slow_request_ms)),
         memory: config.memory_plan(),
@@ -621,6 +621,6 @@ fn save_settings(data: &DataDir, config: &Config) -> Result<(), Failure> {
     data.save_settings(FILE_NAME, &config.render_toml()).map_err(of_storage)
 }
 
-fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+fn unix_time() -> UnixTime {
+    UnixTime::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

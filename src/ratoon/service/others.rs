@@ -14,7 +14,7 @@ use ratoon_core::store::read;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::{Authority, TakeOver};
 use ratoon_model::proto::v1::{AnnounceTakeOverRequest, TakeOverNotice};
-use ratoon_model::types::{ClusterId, Code, Failure, Index, LostTime, Risk};
+use ratoon_model::types::{ClusterId, Code, Failure, Index, LostTime, Risk, UnixTime};
 use ratoon_node::announce;
 use ratoon_storage::objects::Store;
 use tokio::net::TcpStream;
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
-const RECENT_MS: u64 = 24 * 3_600_000;
+const RECENT: Duration = Duration::from_hours(24);
 
 /// What is at the API address of each old node.
 pub(super) struct OldNodes(Vec<(String, Presence)>);
@@ -49,7 +49,7 @@ pub(super) struct OtherTakeOvers {
 impl OldNodes {
     /// Finds out what is at the address of each old node. Changes nothing at the nodes.
     pub async fn probe(cluster: ClusterId, authorities: &[Authority]) -> OldNodes {
-        let mut old = recovery::take_over(0, 0, authorities);
+        let mut old = recovery::take_over(0, UnixTime::ZERO, authorities);
         for notice in &mut old.notices {
             notice.proof.clear();
         }
@@ -130,8 +130,8 @@ impl OtherTakeOvers {
     /// A successor writes to the backup immediately. So a second operator who restores that backup
     /// during the same incident descends from the first operator's takeover, and would unknowingly
     /// stop that cluster.
-    pub fn add_if_recent(&mut self, of_backup: &TakeOver, now_unix_ms: u64) {
-        if of_backup.epoch > 0 && now_unix_ms < of_backup.unix_ms.saturating_add(RECENT_MS) {
+    pub fn add_if_recent(&mut self, of_backup: &TakeOver, now: UnixTime) {
+        if of_backup.epoch > 0 && now < UnixTime::from_millis(of_backup.unix_ms) + RECENT {
             self.unknown.insert(of_backup.epoch);
         }
     }

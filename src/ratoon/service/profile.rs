@@ -12,7 +12,7 @@ use ratoon_node::read_state;
 use ratoon_storage::DataDir;
 
 use super::failure::{of_net, of_storage};
-use super::{InitOptions, endpoints, storage_options, unix_ms};
+use super::{InitOptions, endpoints, storage_options, unix_time};
 use crate::config::Config;
 
 /// A profile with a new certificate for the client `name`.
@@ -23,7 +23,7 @@ pub(super) fn issue(
     name: &Name,
     key: &PrivateKey,
 ) -> Result<Profile, Failure> {
-    let certificates = authority.issue_client(name, &key.public(), unix_ms()).map_err(of_net)?;
+    let certificates = authority.issue_client(name, &key.public(), unix_time()).map_err(of_net)?;
     let server_name = cluster.server_name();
     let key_pem = key.pem();
     Ok(Profile { endpoints, server_name, key_pem, ..Profile::default() }

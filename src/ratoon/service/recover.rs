@@ -19,7 +19,7 @@ use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::Authority;
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
 use ratoon_model::types::{
-    ClusterId, Code, CollectionName, Failure, Index, LostTime, NodeId, Term,
+    ClusterId, Code, CollectionName, Failure, Index, LostTime, NodeId, Term, UnixTime,
 };
 use ratoon_net::{CertificateAuthority, Identity, NetError};
 use ratoon_storage::objects::{PackDirectory, Store};
@@ -46,7 +46,7 @@ pub struct Findings {
     /// The term of its last entry.
     pub term: Term,
     pub index: Index,
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
     /// The survivor's commit index. The entries after it were not known to be committed.
     pub committed: Index,
     /// Why its Raft log may have lost entries.
@@ -64,7 +64,7 @@ pub struct LaterBackup {
     pub url: String,
     /// The index of its last restore point.
     pub index: Index,
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
     /// The backup's epoch. It is above the survivor's if another cluster has taken over.
     pub epoch: Index,
 }
@@ -154,7 +154,7 @@ async fn find_later_backups(
                 later.extend(point.map(|point| LaterBackup {
                     url: backup.url,
                     index: point.index,
-                    unix_ms: point.unix_ms,
+                    unix_time: UnixTime::from_millis(point.unix_ms),
                     epoch: manifest.epoch(),
                 }));
             }
@@ -278,7 +278,7 @@ impl Recovery {
                 || later_backups.iter().any(|backup| is_successor(backup.epoch)),
             term,
             index,
-            unix_ms: read::time(&*view)?.unix_ms,
+            unix_time: read::time(&*view)?.unix,
             committed,
             log_corruption: corruption.or(log_corruption).map(named),
             state_corruption: state_corruption.or(old

@@ -20,7 +20,7 @@ use super::failure::{of_net, of_node, of_storage};
 use super::others::{OldNodes, OtherTakeOvers, survey};
 use super::{
     InitOptions, Initialized, begin_first_node, create_cluster, create_profile, endpoints,
-    init_again, save_settings, storage_options, unix_ms,
+    init_again, save_settings, storage_options, unix_time,
 };
 use crate::config::Config;
 
@@ -68,7 +68,7 @@ impl Predecessor {
         // Rival takeovers identify each other by epoch, so add jitter: epochs should differ even if
         // clocks agree.
         let microseconds = rand::random_range(0..1_000);
-        Ok(epochs::first_index(last_known, unix_ms().max(time.unix_ms)) + microseconds)
+        Ok(epochs::first_index(last_known, unix_time().max(time.unix)) + microseconds)
     }
 
     /// Creates the node in `config.data`. `inherit` gets the id that the cluster will have. After a
@@ -113,7 +113,7 @@ impl Predecessor {
         let newest = &self.authorities[0];
         let mut others = OtherTakeOvers::find(&*inherited.db.view(), newest).await?;
         if self.is_restored {
-            others.add_if_recent(&newest.take_over(), unix_ms());
+            others.add_if_recent(&newest.take_over(), unix_time());
         }
         if !is_forced {
             others.require_known()?;
@@ -123,7 +123,7 @@ impl Predecessor {
         let epoch = self.first_index(&inherited.db, &others.epochs())?;
         let id = epochs::first_node(newest.keyring.as_ref().map_or(0, |keyring| keyring.last_node));
         let identity = Identity::founder(self.cluster, id).map_err(of_net)?;
-        let take_over = recovery::take_over(epoch, unix_ms(), &self.authorities)
+        let take_over = recovery::take_over(epoch, unix_time(), &self.authorities)
             .with_lineage(&self.authorities, &others.epochs());
         let authority =
             CertificateAuthority::succeed(newest, &identity, take_over).map_err(of_net)?;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,7 +22,7 @@ use self::chain::Chain;
 
 /// A view is dropped when it has not been used for this time, because it keeps old versions of
 /// rows.
-pub const VIEW_IDLE_MS: u64 = 120_000;
+pub const VIEW_IDLE: Duration = Duration::from_mins(2);
 /// The maximum number of views that are kept. Each node runs at most one repair and one content
 /// digest.
 const VIEWS_MAX: usize = 2 * NODES_MAX;
@@ -49,7 +50,7 @@ pub struct Findings {
     /// Whether all rows and packs have been read since the last crash or install.
     pub is_checked: bool,
     /// The kept views by index and `ScrubCall::is_stale`, each with the time since its last use.
-    pub views: BTreeMap<(Index, bool), (Arc<dyn View>, u64)>,
+    pub views: BTreeMap<(Index, bool), (Arc<dyn View>, Duration)>,
 }
 
 impl Findings {
@@ -81,13 +82,13 @@ impl Findings {
     }
 
     pub fn keep_view(&mut self, key: (Index, bool), view: Arc<dyn View>) {
-        let oldest = self.views.iter().rev().max_by_key(|(_, (_, idle_ms))| *idle_ms);
+        let oldest = self.views.iter().rev().max_by_key(|(_, (_, idle))| *idle);
         if self.views.len() >= VIEWS_MAX
             && let Some((&oldest, _)) = oldest
         {
             self.views.remove(&oldest);
         }
-        self.views.entry(key).or_insert((view, 0));
+        self.views.entry(key).or_insert((view, Duration::ZERO));
     }
 
     /// Returns the view that was kept at `index`. Fails with `not_ready` if the node may still
@@ -97,10 +98,10 @@ impl Findings {
         if !is_stale && self.trusted().is_some() {
             return Err(self.not_at(index));
         }
-        let Some((view, idle_ms)) = self.views.get_mut(&(index, is_stale)) else {
+        let Some((view, idle)) = self.views.get_mut(&(index, is_stale)) else {
             return Err(self.not_at(if is_stale { 0 } else { index }));
         };
-        *idle_ms = 0;
+        *idle = Duration::ZERO;
         Ok(view.clone())
     }
 

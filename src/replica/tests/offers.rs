@@ -7,7 +7,7 @@ use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::manifest;
 use ratoon_model::proto::internal::v1::Envelope;
 use ratoon_model::storage::memory::MemoryStorage;
-use ratoon_model::types::{ClusterId, Instant, NodeId};
+use ratoon_model::types::{ClusterId, Instant, NodeId, UnixTime};
 use ratoon_replica::Live;
 use ratoon_replica::offers::Snapshots;
 use ratoon_snapshot::manifest::{Manifest, Part};
@@ -40,7 +40,7 @@ fn only_a_small_snapshot_is_embedded() {
             metadata: Bytes::new(),
             chunk_bytes,
             parts: vec![Part { name, bytes, digest, chunk_crc32c }],
-            created_unix_ms: 1,
+            created_at: UnixTime::from_millis(1),
         };
         let meta = store.insert(&manifest, vec![content.clone()], Instant::from_millis(1)).unwrap();
         let mut frame = Envelope::default();

@@ -9,7 +9,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::{MANIFEST_FORMAT, Manifest, ManifestError, Part, bounded, fixed, malformed};
 use crate::limits::{MANIFEST_BYTES_MAX, MANIFEST_PARTS_MAX, METADATA_BYTES_MAX};
-use crate::{ClusterId, Digest, SnapshotId, protobuf as wire};
+use crate::{ClusterId, Digest, SnapshotId, UnixTime, protobuf as wire};
 
 const PARTS_FIELD: u32 = 7;
 
@@ -34,7 +34,7 @@ pub fn encode_manifest(manifest: &Manifest) -> Result<(SnapshotId, Bytes), Manif
         metadata: Some(manifest.metadata.clone()),
         chunk_bytes: manifest.chunk_bytes,
         parts: parts.collect(),
-        created_unix_ms: manifest.created_unix_ms,
+        created_unix_ms: manifest.created_at.as_millis(),
     };
     let bytes = Bytes::from(message.encode_to_vec());
     bounded("encoded manifest", bytes.len(), MANIFEST_BYTES_MAX)?;
@@ -69,7 +69,7 @@ fn decode_unnamed(bytes: &[u8]) -> Result<Manifest, ManifestError> {
         metadata: message.metadata.unwrap_or_default(),
         chunk_bytes: message.chunk_bytes,
         parts: parts?,
-        created_unix_ms: message.created_unix_ms,
+        created_at: UnixTime::from_millis(message.created_unix_ms),
     };
     manifest.validate()?;
     Ok(manifest)
@@ -147,7 +147,7 @@ mod tests {
                 part("CURRENT", 16),
                 part("OPTIONS-000007", 0),
             ],
-            created_unix_ms: 1_700_000_000_000,
+            created_at: UnixTime::from_millis(1_700_000_000_000),
         }
     }
 

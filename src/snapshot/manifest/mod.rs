@@ -14,7 +14,7 @@ use crate::limits::{
     CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, MANIFEST_PARTS_MAX, METADATA_BYTES_MAX, PART_NAME_BYTES_MAX,
 };
 use crate::proto::ByteRange;
-use crate::{ClusterId, Digest, Index, SnapshotId, Term};
+use crate::{ClusterId, Digest, Index, SnapshotId, Term, UnixTime};
 
 pub(crate) use encoding::count_parts;
 pub use encoding::{decode_manifest, encode_manifest};
@@ -42,7 +42,7 @@ pub struct Manifest {
     /// The files, in a fixed order.
     pub parts: Vec<Part>,
     /// When the snapshot was built, in ms since 1970, by the clock of the node that built it.
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
 }
 
 /// One file of a snapshot.

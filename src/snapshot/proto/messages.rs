@@ -1,21 +1,14 @@
 //! The messages of a pull, and the record that survives a restart of the receiver.
 
-use crate::{Index, Instant, SnapshotId, SnapshotReference, TransferState};
+use crate::{Index, Instant, SnapshotId, SnapshotReference, TransferState, UnixTime};
 
 /// The current time. The caller reads it, and passes it to the state machines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
-    /// Milliseconds since an arbitrary start; never decreases. For timers.
-    pub monotonic_ms: u64,
-    /// Milliseconds since 1970 by the local clock; may jump. For reports.
-    pub unix_ms: u64,
-}
-
-impl Now {
-    /// The reading of the monotonic clock.
-    pub const fn instant(self) -> Instant {
-        Instant::from_millis(self.monotonic_ms)
-    }
+    /// The monotonic clock, which never decreases. For timers.
+    pub instant: Instant,
+    /// The wall clock, which may jump. For reports.
+    pub unix: UnixTime,
 }
 
 /// A byte range of one part.
@@ -219,7 +212,7 @@ pub struct PullCounters {
     /// How often the pull resumed; not bytes.
     pub resumes: u64,
     /// Time of the first offer, Unix ms.
-    pub started_unix_ms: u64,
+    pub started_at: UnixTime,
 }
 
 /// The state of a pull that survives a restart of its receiver. Lists only synced data.
@@ -236,7 +229,7 @@ pub struct PullRecord {
     /// data determines the state.
     pub state: TransferState,
     /// When the pull ended; 0: it is running.
-    pub finished_unix_ms: u64,
+    pub finished_at: UnixTime,
     /// Parts whose chunks are all staged.
     pub complete: ChunkSet,
     /// Complete parts whose digest was checked.

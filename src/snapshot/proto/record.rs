@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use crate::limits::{KIB, MIB, PULL_RECORD_BYTES_MAX};
 use crate::proto::{ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord};
-use crate::{Digest, SnapshotReference, TransferState, TransferStatus};
+use crate::{Digest, SnapshotReference, TransferState, TransferStatus, UnixTime};
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 5;
@@ -35,7 +35,7 @@ struct RecordOnDisk {
     counters: CountersOnDisk,
     state: u8,
     failure: String,
-    finished_unix_ms: u64,
+    finished_at: UnixTime,
     complete: SetOnDisk,
     verified: SetOnDisk,
     incomplete: Vec<(u32, SetOnDisk)>,
@@ -50,7 +50,7 @@ struct CountersOnDisk {
     reused: u64,
     resumed_from: u64,
     resumes: u64,
-    started_unix_ms: u64,
+    started_at: UnixTime,
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -72,7 +72,7 @@ struct StatusOnDisk {
     counters: CountersOnDisk,
     stall_reason: String,
     message_bytes: u64,
-    finished_unix_ms: u64,
+    finished_at: UnixTime,
 }
 
 pub fn encode_pull_record(record: &PullRecord) -> Bytes {
@@ -85,7 +85,7 @@ pub fn encode_pull_record(record: &PullRecord) -> Bytes {
         counters: counters_to_disk(&record.counters),
         state,
         failure,
-        finished_unix_ms: record.finished_unix_ms,
+        finished_at: record.finished_at,
         complete: set_to_disk(&record.complete),
         verified: set_to_disk(&record.verified),
         incomplete: record
@@ -121,7 +121,7 @@ pub fn decode_pull_record(bytes: &[u8]) -> Result<PullRecord, RecordError> {
         message_bytes: disk.message_bytes,
         counters: counters_from_disk(&disk.counters),
         state: state_from_disk(disk.state, disk.failure)?,
-        finished_unix_ms: disk.finished_unix_ms,
+        finished_at: disk.finished_at,
         complete: set_from_disk(disk.complete)?,
         verified: set_from_disk(disk.verified)?,
         incomplete: incomplete?,
@@ -147,11 +147,11 @@ pub fn encode_last_status(status: &TransferStatus) -> Bytes {
             reused: status.reused_bytes,
             resumed_from: status.resumed_from_bytes,
             resumes: status.resumes,
-            started_unix_ms: status.started_unix_ms,
+            started_at: status.started_at,
         },
         stall_reason: status.stall_reason.clone(),
         message_bytes: status.message_bytes,
-        finished_unix_ms: status.finished_unix_ms,
+        finished_at: status.finished_at,
     })
 }
 
@@ -174,8 +174,8 @@ pub fn decode_last_status(bytes: &[u8]) -> Result<TransferStatus, RecordError> {
         received_bytes: disk.counters.received,
         stall_reason: disk.stall_reason,
         message_bytes: disk.message_bytes,
-        started_unix_ms: disk.counters.started_unix_ms,
-        finished_unix_ms: disk.finished_unix_ms,
+        started_at: disk.counters.started_at,
+        finished_at: disk.finished_at,
     })
 }
 
@@ -261,7 +261,7 @@ fn counters_to_disk(counters: &PullCounters) -> CountersOnDisk {
         reused: counters.reused,
         resumed_from: counters.resumed_from,
         resumes: counters.resumes,
-        started_unix_ms: counters.started_unix_ms,
+        started_at: counters.started_at,
     }
 }
 
@@ -273,7 +273,7 @@ fn counters_from_disk(disk: &CountersOnDisk) -> PullCounters {
         reused: disk.reused,
         resumed_from: disk.resumed_from,
         resumes: disk.resumes,
-        started_unix_ms: disk.started_unix_ms,
+        started_at: disk.started_at,
     }
 }
 
@@ -334,7 +334,7 @@ mod tests {
             message_bytes: 9,
             counters: PullCounters { received: 10, resumes: 2, ..Default::default() },
             state: TransferState::Failed("x".to_owned()),
-            finished_unix_ms: 11,
+            finished_at: UnixTime::from_millis(11),
             verified: ChunkSet::new(3),
             complete,
             incomplete: vec![IncompletePart { part: 1, chunks }],
@@ -393,8 +393,8 @@ mod tests {
             received_bytes: 12,
             stall_reason: String::new(),
             message_bytes: 13,
-            started_unix_ms: 14,
-            finished_unix_ms: 15,
+            started_at: UnixTime::from_millis(14),
+            finished_at: UnixTime::from_millis(15),
         };
         assert_eq!(decode_last_status(&encode_last_status(&status)), Ok(status));
     }

@@ -6,7 +6,9 @@ use super::timing::Random;
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::manifest::{Manifest, Part, encode_manifest};
 use crate::proto::{ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord};
-use crate::{ClusterId, Digest, SnapshotId, SnapshotReference, SnapshotSource, TransferState};
+use crate::{
+    ClusterId, Digest, SnapshotId, SnapshotReference, SnapshotSource, TransferState, UnixTime,
+};
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -36,7 +38,7 @@ impl Content {
             metadata: Bytes::from_static(b"\x0a\x01\x01\x12\x01\x09"),
             chunk_bytes: CHUNK_BYTES_MIN,
             parts: parts.iter().enumerate().map(describe).collect(),
-            created_unix_ms: 1,
+            created_at: UnixTime::from_millis(1),
         };
         let (id, encoded) = encode_manifest(&manifest).expect("a valid manifest");
         Content { id, manifest, encoded, parts }
@@ -69,7 +71,7 @@ impl Content {
                 ..Default::default()
             },
             state: TransferState::Pulling,
-            finished_unix_ms: 0,
+            finished_at: UnixTime::ZERO,
             complete: ChunkSet::new(3),
             verified: ChunkSet::new(3),
             incomplete: vec![IncompletePart { part: 0, chunks }],

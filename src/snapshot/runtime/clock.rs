@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time;
 
-use crate::Instant;
 use crate::proto::Now;
+use crate::{Instant, UnixTime};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
@@ -20,10 +20,7 @@ impl Clock {
     pub fn now(&self) -> Now {
         // The Unix time is only displayed, so a clock before 1970 may be shown as 1970.
         let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now {
-            monotonic_ms: self.start.elapsed().as_millis() as u64,
-            unix_ms: unix.as_millis() as u64,
-        }
+        Now { instant: Instant::ZERO + self.start.elapsed(), unix: UnixTime::ZERO + unix }
     }
 
     /// The deadline for a timer that fires when the clock shows `due`, or slightly later.

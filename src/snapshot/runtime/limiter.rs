@@ -66,7 +66,7 @@ impl Limiter {
     /// values.
     pub fn set_rate(&self, bytes_per_second: u64) {
         let rate = usable(bytes_per_second);
-        self.0.limit.set_rate(self.0.clock.now().instant(), rate);
+        self.0.limit.set_rate(self.0.clock.now().instant, rate);
         self.0.rate.send_replace(rate);
     }
 
@@ -97,13 +97,13 @@ impl Limiter {
         }
         let mut throttle = throttle.lock().await;
         let mut changes = self.changes();
-        if let Some(ready_at) = throttle.ready_at(clock.now().instant()) {
+        if let Some(ready_at) = throttle.ready_at(clock.now().instant) {
             tokio::select! {
                 () = sleep_until(clock.deadline(ready_at)) => {}
                 _ = changes.changed() => {}
             }
         }
-        throttle.take(clock.now().instant(), bytes as u64);
+        throttle.take(clock.now().instant, bytes as u64);
     }
 
     /// Like `admit`, for a message of any size. It passes with its first piece, and the next

@@ -192,15 +192,14 @@ impl Driver {
         loop {
             let now = self.clock.now();
             let reads_at = self.receiver.reads_at(now);
-            let may_read = reads_at.is_some_and(|at| at <= now.instant());
+            let may_read = reads_at.is_some_and(|at| at <= now.instant);
             let timers = [
                 self.receiver.next_timer(now),
                 if may_read { None } else { reads_at },
                 self.is_status_old.then_some(self.status_due_at),
             ];
             let due_at = timers.into_iter().flatten().min();
-            let wake =
-                self.clock.deadline(due_at.unwrap_or(now.instant() + Duration::from_secs(60)));
+            let wake = self.clock.deadline(due_at.unwrap_or(now.instant + Duration::from_secs(60)));
 
             select! {
                             biased;
@@ -281,9 +280,9 @@ impl Driver {
 
         // Publish at most once per interval, unless there are events. A change in between is
         // published when the interval ends, even if no other change follows.
-        self.is_status_old = !has_events && self.status_due_at > now.instant();
+        self.is_status_old = !has_events && self.status_due_at > now.instant;
         if !self.is_status_old {
-            self.status_due_at = now.instant() + STATUS_INTERVAL;
+            self.status_due_at = now.instant + STATUS_INTERVAL;
             let status = self.receiver.status(now);
             *self.status.lock() = status;
         }

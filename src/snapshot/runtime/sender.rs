@@ -67,7 +67,7 @@ impl SenderHandle {
         let (messages, message_queue) = mpsc::channel(QUEUE_MAX);
         let (report_quarantined, quarantined) = watch::channel(BTreeSet::new());
         let clock = limiter.clock();
-        let budget = Mutex::new(CompressionBudget::new(clock.now().instant()));
+        let budget = Mutex::new(CompressionBudget::new(clock.now().instant));
         let driver = Driver {
             sender: Sender::new(options),
             clock,
@@ -192,7 +192,7 @@ impl Driver {
     async fn run(mut self, handles: watch::Sender<()>, mut messages: mpsc::Receiver<Message>) {
         let mut rates = self.limiter.changes();
         loop {
-            let now = self.clock.now().instant();
+            let now = self.clock.now().instant;
             let due_at = self.sender.next_timer(now).unwrap_or(Instant::MAX);
             let due_at = due_at.min(now + Duration::from_secs(60));
             select! {
@@ -206,7 +206,7 @@ impl Driver {
                     Message::Input(input) => self.handle(input),
                 },
                 () = sleep_until(self.clock.deadline(due_at)) => {
-                    self.sender.handle_timer(self.clock.now().instant());
+                    self.sender.handle_timer(self.clock.now().instant);
                     self.execute_outputs();
                 }
             }
@@ -230,7 +230,7 @@ impl Driver {
             }
             _ => {}
         }
-        self.sender.handle(self.clock.now().instant(), input);
+        self.sender.handle(self.clock.now().instant, input);
         self.execute_outputs();
     }
 
@@ -503,7 +503,7 @@ struct Compressor {
 impl Compressor {
     /// Compresses a frame; `None` if compression does not pay, or the CPU budget is spent. Blocks.
     fn compress(&self, content: &[u8]) -> Option<Bytes> {
-        if !self.budget.lock().has_time(self.clock.now().instant()) {
+        if !self.budget.lock().has_time(self.clock.now().instant) {
             return None;
         }
         let began = std::time::Instant::now();

@@ -21,7 +21,7 @@ use crate::limits::EMBEDDED_BYTES_MAX;
 use crate::manifest::{Manifest, ManifestError, Part};
 use crate::{
     Digest, EmbeddedSnapshot, Index, Instant, NodeId, SnapshotId, SnapshotReference,
-    SnapshotSource, Term,
+    SnapshotSource, Term, UnixTime,
 };
 
 pub use digest_cache::{DigestCache, FileIdentity};
@@ -124,7 +124,7 @@ pub struct SnapshotMeta {
     /// Length of the encoded manifest.
     pub manifest_bytes: u64,
     /// When the snapshot was built, by the clock of the node that built it.
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
     /// The receivers for which it is kept, sorted.
     pub pinned_for: Vec<NodeId>,
 }
@@ -263,7 +263,7 @@ fn describe(id: SnapshotId, stored: &StoredManifest, pinned_for: Vec<NodeId>) ->
         bytes: manifest.total_bytes(),
         parts: manifest.parts.len() as u32,
         manifest_bytes: stored.encoded.len() as u64,
-        created_unix_ms: manifest.created_unix_ms,
+        created_at: manifest.created_at,
         pinned_for,
     }
 }
@@ -274,7 +274,7 @@ fn newest_first<'a>(
     stored: impl Iterator<Item = (&'a SnapshotId, &'a StoredManifest)>,
 ) -> Vec<(SnapshotId, Index, u64)> {
     let mut all: Vec<_> = stored.map(|(id, stored)| (*id, &stored.manifest)).collect();
-    all.sort_by_key(|(_, manifest)| std::cmp::Reverse((manifest.index, manifest.created_unix_ms)));
+    all.sort_by_key(|(_, manifest)| std::cmp::Reverse((manifest.index, manifest.created_at)));
     all.into_iter().map(|(id, manifest)| (id, manifest.index, manifest.total_bytes())).collect()
 }
 

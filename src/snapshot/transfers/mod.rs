@@ -233,7 +233,7 @@ impl Transfers {
     }
 
     fn pin(&self, id: SnapshotId, receiver: NodeId) -> Result<(), StoreError> {
-        self.store().pin(id, receiver, self.0.clock.now().instant())
+        self.store().pin(id, receiver, self.0.clock.now().instant)
     }
 }
 

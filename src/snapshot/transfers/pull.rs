@@ -211,7 +211,7 @@ impl Finisher {
 
     async fn retain(&self) {
         let store = self.store.clone();
-        let now = self.clock.now().instant();
+        let now = self.clock.now().instant;
         // The store logs its failures, and the next call retries.
         let _ = spawn_blocking(move || store.retain(now)).await;
     }

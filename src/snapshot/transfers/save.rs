@@ -62,14 +62,14 @@ impl Transfers {
             term: info.term,
             metadata: info.metadata,
             chunk_bytes: config.chunk_bytes,
-            created_unix_ms: now.unix_ms,
+            created_at: now.unix,
             is_immutable: config.is_immutable,
             generation: self.0.generation.load(Ordering::Relaxed),
         };
         let store = self.store();
         let manifest = build_manifest(directory, list_files(directory)?, options, store.digests())?;
         let snapshot = store.add_built(directory, &manifest)?;
-        store.retain(now.instant());
+        store.retain(now.instant);
         Ok(snapshot)
     }
 

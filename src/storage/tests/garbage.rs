@@ -9,9 +9,9 @@ use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Batch;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{
-    Action, Addresses, ClusterId, CollectionName, Command, Committed, Condition, CreateTag,
-    EncodedResponse, Keyring, Name, Node, NodeId, Payload, RegisteredClient, Release, Request,
-    Revision, SettingsChange, Write, WriteBatch,
+    Action, Addresses, ClusterId, ClusterTime, CollectionName, Command, Committed, Condition,
+    CreateTag, EncodedResponse, Keyring, Name, Node, NodeId, Payload, RegisteredClient, Release,
+    Request, Revision, SettingsChange, UnixTime, Write, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -53,7 +53,7 @@ impl Replica {
                 priority: 0,
             },
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
-            created_unix_ms: 1_000,
+            created_at: UnixTime::from_millis(1_000),
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         }))
@@ -71,7 +71,8 @@ impl Replica {
     }
 
     fn propose(&mut self, request: &[u8]) -> EncodedResponse {
-        let payload = Payload::Command(encode_entry(self.clock_ms, request));
+        let payload =
+            Payload::Command(encode_entry(ClusterTime::from_millis(self.clock_ms), request));
         let committed = Committed { index: self.state.applied() + 1, term: 1, payload };
         let mut batch = Batch::default();
         let outcome = self.state.apply(&self.db.latest(), &mut batch, &committed).unwrap();
@@ -95,7 +96,10 @@ impl Replica {
 
     fn collect(&mut self) {
         self.clock_ms += 6_000;
-        while let Some(step) = self.planner.next(&*self.db.view(), FEATURES, self.clock_ms).unwrap()
+        while let Some(step) = self
+            .planner
+            .next(&*self.db.view(), FEATURES, ClusterTime::from_millis(self.clock_ms))
+            .unwrap()
         {
             self.propose(&step.encode());
         }

@@ -10,9 +10,10 @@ use ratoon_model::kv::{Batch, Family, StoreFault, View};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::types::{
-    Action, Addresses, CloneCollection, ClusterId, CollectionName, Command, Committed, Condition,
-    DeleteRange, Dependants, HistoryOptions, HistoryPage, Keyring, Node, NodeId, Payload, Purge,
-    RegisteredClient, Release, Request, Revision, SettingsChange, Write, WriteBatch,
+    Action, Addresses, CloneCollection, ClusterId, ClusterTime, CollectionName, Command, Committed,
+    Condition, DeleteRange, Dependants, HistoryOptions, HistoryPage, Keyring, Node, NodeId,
+    Payload, Purge, RegisteredClient, Release, Request, Revision, SettingsChange, UnixTime, Write,
+    WriteBatch,
 };
 
 use super::state::{CrashingState, Disk};
@@ -87,7 +88,7 @@ fn apply_commands(store: &impl StateStorage) {
             priority: 0,
         },
         keyring: Keyring::of_node((NodeId(1), [0; 32])),
-        created_unix_ms: FOUNDED_MS,
+        created_at: UnixTime::from_millis(FOUNDED_MS),
         client: RegisteredClient::first([0; 32]),
         feature_level: Release::THIS.levels.highest,
     });
@@ -95,7 +96,7 @@ fn apply_commands(store: &impl StateStorage) {
     let mut state = State::load(&store.latest(), FEATURES).unwrap();
     for (number, command) in commands().into_iter().enumerate() {
         let request = encode_request(&Request::from(command));
-        let entry = encode_entry(FOUNDED_MS + number as u64, &request);
+        let entry = encode_entry(ClusterTime::from_millis(FOUNDED_MS + number as u64), &request);
         let index = state.applied() + 1;
         let committed = Committed { index, term: 2, payload: Payload::Command(entry) };
         let mut batch = Batch::default();

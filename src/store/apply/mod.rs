@@ -149,9 +149,9 @@ fn apply_command(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Reply, Reque
 
 /// Sets the commit time, and returns the entry's request; None if the entry only advances the time.
 fn open(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Option<PlannedRequest>, RequestError> {
-    let (monotonic_ms, request) =
+    let (proposed_at, request) =
         decode_entry(entry.clone()).map_err(|error| undecodable(tx, error))?;
-    tx.state.applied.pass_time(monotonic_ms);
+    tx.state.applied.pass_time(proposed_at);
     if request.is_empty() {
         return Ok(None);
     }

@@ -8,7 +8,7 @@ use ratoon_model::kv::Batch;
 use ratoon_model::limits::ADDRESS_BYTES_MAX;
 use ratoon_model::types::{
     ClusterId, CommitTime, ConfState, FeatureLevel, Index, Keyring, Name, Node, RegisteredClient,
-    Term,
+    Term, UnixTime,
 };
 
 use crate::commits::put_time;
@@ -28,7 +28,7 @@ pub struct Genesis {
     /// The keyring, with the keys of that node.
     pub keyring: Keyring,
     /// The creation time, by the clock of the first node.
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
     /// The first client, which needs the grant admin.
     pub client: RegisteredClient,
     pub feature_level: FeatureLevel,
@@ -37,7 +37,7 @@ pub struct Genesis {
 /// All rows of the genesis state, for an empty store: index 1, term 1, one voter, and the namespace
 /// `default`.
 pub fn genesis(genesis: &Genesis) -> Batch {
-    let Genesis { cluster, node, keyring, created_unix_ms, client, feature_level } = genesis;
+    let Genesis { cluster, node, keyring, created_at, client, feature_level } = genesis;
     assert!(client.is_administrator(), "the first client is an administrator");
     assert!(node.id.0 != 0, "id 0 means no node in raft");
     assert!(keyring.node(node.id).is_some() && keyring.last_node == node.id.0);
@@ -52,7 +52,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     let mut batch = Batch::default();
     let row = stored::Cluster {
         id: cluster.0,
-        created_unix_ms: *created_unix_ms,
+        created_at: *created_at,
         keyring: encode_keyring(keyring),
         gaps: Vec::new(),
     };
@@ -63,7 +63,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
 
     let namespace = stored::Namespace {
         created_index: GENESIS_INDEX,
-        created_unix_ms: *created_unix_ms,
+        created_at: *created_at,
         ..stored::Namespace::default()
     };
     NAMESPACES.put(&mut batch, &default, &namespace);
@@ -74,7 +74,7 @@ pub fn genesis(genesis: &Genesis) -> Batch {
     let applied = Applied {
         index: GENESIS_INDEX,
         term: GENESIS_TERM,
-        time: CommitTime::new(*created_unix_ms),
+        time: CommitTime::new(*created_at),
         clock: ClockSteps::default(),
         chain: 0,
     };

@@ -41,7 +41,7 @@ pub fn add_learner(
                 receiver: node,
                 index: tx.index(),
                 snapshot: None,
-                renewed_ms: tx.time().monotonic_ms,
+                renewed_at: tx.time().monotonic,
             },
         );
     }

@@ -35,7 +35,7 @@ pub fn set_pin(
             (index, snapshot.or(pin.snapshot))
         }
     };
-    put_pin(tx, Pin { receiver, index, snapshot, renewed_ms: tx.time().monotonic_ms });
+    put_pin(tx, Pin { receiver, index, snapshot, renewed_at: tx.time().monotonic });
     Ok(())
 }
 

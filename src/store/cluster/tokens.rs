@@ -5,8 +5,10 @@
 //! refused as soon as one of the two clocks passes its expiry, but deleted only by the monotonic
 //! clock: if the time of day was wrong, the token is valid again.
 
+use std::time::Duration;
+
 use ratoon_model::kv::View;
-use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
+use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MAX, TOKENS_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Addresses, Code, CommitTime, Failure, FeatureLevels, JoinKeys, Name, Node, NodeId, Retry,
@@ -27,12 +29,12 @@ pub const TOKENS_REMEMBERED_MAX: usize = 4 * TOKENS_MAX;
 pub fn create_token(
     tx: &mut Transaction<'_>,
     secret_hash: &[u8; 32],
-    ttl_ms: u64,
+    ttl: Duration,
     learner: bool,
     host: &str,
 ) -> Result<(), RequestError> {
-    if !(1..=TOKEN_TTL_MS_MAX).contains(&ttl_ms) {
-        let longest = ShownDuration(TOKEN_TTL_MS_MAX);
+    if ttl.is_zero() || ttl > TOKEN_TTL_MAX {
+        let longest = ShownDuration(TOKEN_TTL_MAX);
         let message = format!("a join token expires after 1 ms to {longest}");
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
@@ -40,10 +42,10 @@ pub fn create_token(
         return Err(Failure::new(Code::AlreadyExists, "the join token exists already").into());
     }
     forget_old_tokens(tx)?;
-    let expiry = tx.time().after(ttl_ms);
+    let expiry = tx.time().after(ttl);
     let token = Token {
-        expires_ms: expiry.monotonic_ms,
-        expires_unix_ms: expiry.unix_ms,
+        expires: expiry.monotonic,
+        expires_at: expiry.unix,
         learner,
         used_by: None,
         host: host.to_owned(),
@@ -90,11 +92,11 @@ fn forget_old_tokens(tx: &mut Transaction<'_>) -> Result<(), RequestError> {
     if usable.count() >= TOKENS_MAX {
         return Err(too_many_tokens(TOKENS_MAX).into());
     }
-    tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
+    tokens.sort_by_key(|(hash, token)| (token.expires, *hash));
     let mut left = tokens.len();
     for (hash, token) in tokens {
-        let expired = token.expires_ms <= now.monotonic_ms;
-        let long_expired = token.expires_ms.saturating_add(TOKEN_TTL_MS_MAX) <= now.monotonic_ms;
+        let expired = token.expires <= now.monotonic;
+        let long_expired = token.expires + TOKEN_TTL_MAX <= now.monotonic;
         if long_expired || (expired && left >= TOKENS_REMEMBERED_MAX) {
             JOIN_TOKENS.delete(tx, &hash);
             left -= 1;
@@ -214,12 +216,12 @@ pub fn usable_tokens(view: &dyn View) -> Result<Vec<([u8; 32], Token)>, StateErr
     let now = crate::read::time(view)?;
     let mut tokens = JOIN_TOKENS.scan().all(view)?;
     tokens.retain(|(_, token)| token.used_by.is_none() && !has_expired(token, now));
-    tokens.sort_by_key(|(hash, token)| (token.expires_ms, *hash));
+    tokens.sort_by_key(|(hash, token)| (token.expires, *hash));
     Ok(tokens)
 }
 
 fn has_expired(token: &Token, now: CommitTime) -> bool {
-    token.expires_ms <= now.monotonic_ms || token.expires_unix_ms <= now.unix_ms
+    token.expires <= now.monotonic || token.expires_at <= now.unix
 }
 
 fn validate_addresses(addresses: &Addresses) -> Result<(), Failure> {
@@ -247,7 +249,7 @@ fn too_many_tokens(limit: usize) -> Failure {
 pub fn tokens(view: &dyn View) -> Result<Vec<v1::Token>, StateError> {
     let tokens = usable_tokens(view)?.into_iter().map(|(hash, token)| v1::Token {
         id: TokenId::of(&hash).to_string(),
-        expires_unix_ms: token.expires_unix_ms,
+        expires_unix_ms: token.expires_at.as_millis(),
         learner: token.learner,
         host: token.host,
         client: token.client,

@@ -69,11 +69,11 @@ pub fn clone_collection(
     let source = source(tx, collection_id, clone.source.clone(), read_view)?;
     let collection_id = make_clone(tx, &source, &clone.target, &clone.settings)?;
     hooks::check(tx, Proposal::KeepName(&Scope::from(&clone.target)))?;
-    let created_unix_ms = tx.time().unix_ms;
+    let created_at = tx.time().unix;
     Ok(v1::CreateCloneResponse {
         index: tx.index(),
         collection_id,
-        created_unix_ms,
+        created_unix_ms: created_at.as_millis(),
         ..Default::default()
     })
 }
@@ -223,7 +223,7 @@ pub fn adopt(
         publications::put_adoption(
             tx,
             id,
-            Published { index: tx.index(), unix_ms: tx.time().unix_ms },
+            Published { index: tx.index(), unix_time: tx.time().unix },
         );
     }
     Ok(id)

@@ -4,8 +4,12 @@
 //! entry of the purge also deletes its rows if they are few, so that garbage collection need not
 //! keep up with a test suite.
 
+use std::time::Duration;
+
 use ratoon_model::limits::{CLONES_PER_COMMAND_MAX, RETENTIONS_PER_LAYER_MAX};
-use ratoon_model::types::{Code, CollectionId, Dependants, Failure, LayerId, Name, Scope};
+use ratoon_model::types::{
+    Code, CollectionId, Dependants, Failure, LayerId, Name, Scope, UnixTime,
+};
 
 use super::clones::drop_with_dependants;
 use super::drop_namespace;
@@ -21,7 +25,7 @@ use crate::transaction::hooks::{self, Event};
 use crate::{catalog, gc};
 
 /// The age until which a clone without a TTL counts as disposable.
-const YOUNG_MS: u64 = 24 * 3_600_000;
+const YOUNG: Duration = Duration::from_hours(24);
 /// The number of retention references from which a layer is *crowded*: its dropped clones are then
 /// purged to make room for new clones.
 const CROWDED_RETENTIONS: u64 = RETENTIONS_PER_LAYER_MAX / 2;
@@ -38,7 +42,7 @@ pub enum Disposal {
 /// A collection or a namespace that was made by a clone.
 struct Cloned {
     owner: Expiring,
-    created_unix_ms: u64,
+    created_at: UnixTime,
 }
 
 /// Drops a namespace with its collections. Their clones in other namespaces keep their records.
@@ -156,13 +160,13 @@ fn oldest_dropped_clones(
 pub fn set_ttl(
     tx: &mut Transaction<'_>,
     scope: &Scope,
-    ttl_ms: Option<u64>,
+    ttl: Option<Duration>,
 ) -> Result<(), RequestError> {
     let clone = as_clone(tx, scope)?.ok_or_else(|| {
         Failure::new(Code::InvalidArgument, format!("{scope} is not a clone"))
             .hint("only clones expire")
     })?;
-    deadlines::set_deadline(tx, clone.owner, ttl_ms)?;
+    deadlines::set_deadline(tx, clone.owner, ttl)?;
     Ok(())
 }
 
@@ -170,12 +174,12 @@ fn as_clone(tx: &Transaction<'_>, scope: &Scope) -> Result<Option<Cloned>, Reque
     let Some(name) = scope.collection() else {
         let row = catalog::require_namespace(tx, &scope.namespace)?;
         let owner = Expiring::Namespace(scope.namespace.clone());
-        return Ok(row.source.map(|_| Cloned { owner, created_unix_ms: row.created_unix_ms }));
+        return Ok(row.source.map(|_| Cloned { owner, created_at: row.created_at }));
     };
     let id = tx.collection(&name)?.collection_id;
     let descriptor = tx.descriptor(id)?;
-    let created_unix_ms = descriptor.created.time.unix_ms;
-    Ok(descriptor.origin.map(|_| Cloned { owner: Expiring::Collection(id), created_unix_ms }))
+    let created_at = descriptor.created.time.unix;
+    Ok(descriptor.origin.map(|_| Cloned { owner: Expiring::Collection(id), created_at }))
 }
 
 /// Whether a scope, or its namespace, is a clone that is young or has a TTL.
@@ -187,7 +191,7 @@ pub fn is_disposable(tx: &Transaction<'_>, scope: &Scope) -> Result<bool, StateE
             // It is no clone, or does not exist.
             Ok(None) | Err(_) => continue,
         };
-        let is_young = tx.time().unix_ms < clone.created_unix_ms + YOUNG_MS;
+        let is_young = tx.time().unix < clone.created_at + YOUNG;
         if is_young || deadline_of(tx, &clone.owner)?.is_some() {
             return Ok(true);
         }

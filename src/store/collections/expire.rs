@@ -1,5 +1,7 @@
 //! Ends the clones, tags and rows whose deadlines have passed.
 
+use std::time::Duration;
+
 use ratoon_model::types::{Dependants, Scope};
 
 use super::{Disposal, clones, disposal};
@@ -14,7 +16,7 @@ use crate::transaction::hooks::{self, Event};
 
 /// The delay before a failed expiry is retried. For example, a clone cannot be dropped while it is
 /// the target of a merge, or has a replication.
-const RETRY_MS: u64 = 60_000;
+const RETRY_PAUSE: Duration = Duration::from_mins(1);
 
 pub fn expire(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), RequestError> {
     temporary_tags::remove_yielding_tags(tx, lacks_space)?;
@@ -28,7 +30,7 @@ pub fn expire(tx: &mut Transaction<'_>, lacks_space: bool) -> Result<(), Request
         match tx.attempt(|tx| end(tx, &owner)) {
             Ok(clone) => purged.extend(clone.map(|scope| scope.to_string())),
             Err(error @ RequestError::State(_)) => return Err(error),
-            Err(_refusal) => set_deadline(tx, owner, Some(RETRY_MS))?,
+            Err(_refusal) => set_deadline(tx, owner, Some(RETRY_PAUSE))?,
         }
     }
     if !purged.is_empty() {

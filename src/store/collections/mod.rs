@@ -14,6 +14,7 @@ pub mod expire;
 pub(crate) mod materialize;
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use ratoon_api::limits::{EVENTS_MAX, KIB};
 use ratoon_model::limits::{
@@ -23,7 +24,8 @@ use ratoon_model::limits::{
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note, SettingsChange,
+    ClusterTime, Code, CollectionId, CollectionName, DeleteRange, Failure, LayerId, Name, Note,
+    SettingsChange,
 };
 
 use super::error::{RequestError, StateError, decrement, limit_reached};
@@ -71,8 +73,8 @@ fn add_namespace(
         return Err(limit_reached("namespaces", NAMESPACES_MAX as u64).into());
     }
     let created_index = tx.index();
-    let created_unix_ms = tx.time().unix_ms;
-    let row = Namespace { created_index, created_unix_ms, source, ..Namespace::default() };
+    let created_at = tx.time().unix;
+    let row = Namespace { created_index, created_at, source, ..Namespace::default() };
     NAMESPACES.put(tx, &name, &row);
     tx.state.counters.namespaces += 1;
     Ok(())
@@ -110,7 +112,7 @@ pub fn create_collection(
         name: Some(name.into()),
         collection_id: id,
         created_index: tx.index(),
-        created_unix_ms: tx.time().unix_ms,
+        created_unix_ms: tx.time().unix.as_millis(),
         ..Default::default()
     })
 }
@@ -131,7 +133,7 @@ pub fn configure_collection(
     row.settings = updated_settings(row.settings, change);
     LAYERS.put(tx, &layer, &row);
     if let Some(undo_ms) = undo_ms {
-        shorten_undo(tx, collection_id, undo_ms)?;
+        shorten_undo(tx, collection_id, Duration::from_millis(undo_ms))?;
     }
     let Some(history_ms) = history_ms else { return Ok(()) };
     // Truncated content is kept as long as the rest of the history.
@@ -469,7 +471,7 @@ pub fn new_layer(tx: &Transaction<'_>, collection_id: CollectionId, settings: Se
         counts: Counts::default(),
         stored: LayerStored::default(),
         gc_horizon: tx.commit(),
-        passed_ms: 0,
+        passed_at: ClusterTime::ZERO,
         pass: None,
         copies: Copies::default(),
         retentions: 0,

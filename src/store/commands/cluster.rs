@@ -1,5 +1,7 @@
 //! Commands on the cluster itself: join tokens, nodes, pins, the clock and the feature level.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_model::limits::ADDRESS_BYTES_MAX;
 use ratoon_model::proto::internal::v1 as internal;
@@ -21,12 +23,13 @@ const NODE_KEY_BYTES_MAX: usize = 128;
 pub fn create_token(message: internal::CreateToken) -> Planned<()> {
     let secret_hash = hash_from("secret hash", &message.secret_hash)?;
     let internal::CreateToken { ttl_ms, learner, host, .. } = message;
+    let ttl = Duration::from_millis(ttl_ms);
     if host.len() > ADDRESS_BYTES_MAX {
         return Err(DecodeError::refused(format!("the host has {} bytes", host.len())));
     }
     Ok(Rules::admin()
         .audit(Audit::access("create token", TokenId::of(&secret_hash)))
-        .call(move |tx| tokens::create_token(tx, &secret_hash, ttl_ms, learner, &host)))
+        .call(move |tx| tokens::create_token(tx, &secret_hash, ttl, learner, &host)))
 }
 
 pub fn revoke_token(message: internal::RevokeToken) -> Planned<()> {

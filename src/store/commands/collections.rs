@@ -1,5 +1,7 @@
 //! Commands on namespaces and collections. `collections.proto` explains their fields.
 
+use std::time::Duration;
+
 use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{collection_from, invalid, namespace_from, settings_from, v1};
 use ratoon_model::types::{Dependants, Failure, Permission, SettingsChange, ShownDuration};
@@ -47,7 +49,7 @@ pub fn drop_namespace(request: v1::DropNamespaceRequest) -> Planned<v1::DropName
 pub fn describe_ttl(ttl_ms: u64) -> String {
     match ttl_ms {
         0 => "no ttl".to_owned(),
-        ms => format!("ttl {}", ShownDuration(ms)),
+        ms => format!("ttl {}", ShownDuration(Duration::from_millis(ms))),
     }
 }
 
@@ -55,14 +57,14 @@ pub fn no_settings() -> Failure {
     invalid("the request has no settings to change")
 }
 
-pub fn ttl_from(ttl_ms: u64) -> Result<Option<u64>, Failure> {
+pub fn ttl_from(ttl_ms: u64) -> Result<Option<Duration>, Failure> {
     if ttl_ms > TTL_MS_MAX {
         return Err(invalid(format!(
             "a clone expires after at most {}",
-            ShownDuration(TTL_MS_MAX)
+            ShownDuration(Duration::from_millis(TTL_MS_MAX))
         )));
     }
-    Ok((ttl_ms > 0).then_some(ttl_ms))
+    Ok((ttl_ms > 0).then(|| Duration::from_millis(ttl_ms)))
 }
 
 pub fn create_collection(
@@ -87,7 +89,7 @@ pub fn configure_collection(
     let name = collection_from(request.collection)?;
     let settings = settings_from(request.settings)?;
     let has_settings = settings != SettingsChange::default();
-    let ttl_ms = request.ttl_ms.map(ttl_from).transpose()?;
+    let ttl = request.ttl_ms.map(ttl_from).transpose()?;
 
     let audit = match request.ttl_ms.map(describe_ttl) {
         Some(ttl) => Audit::data("configure collection", format!("{name}: {ttl}")).within(&name),
@@ -99,8 +101,8 @@ pub fn configure_collection(
         if has_settings {
             collections::configure_collection(tx, &name, &settings)?;
         }
-        if let Some(ttl_ms) = ttl_ms {
-            disposal::set_ttl(tx, &(&name).into(), ttl_ms)?;
+        if let Some(ttl) = ttl {
+            disposal::set_ttl(tx, &(&name).into(), ttl)?;
         }
         Ok(v1::ConfigureCollectionResponse { index: tx.index() })
     }))

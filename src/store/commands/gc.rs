@@ -3,7 +3,7 @@
 use ratoon_model::proto::internal::v1::{
     AdvanceLayer, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
 };
-use ratoon_model::types::Purged;
+use ratoon_model::types::{ClusterTime, Purged};
 
 use crate::collections::{expire, materialize};
 use crate::error::RequestError;
@@ -21,7 +21,7 @@ pub fn trim_changes(step: TrimChanges) -> Planned<Purged> {
 }
 
 pub fn trim_times(step: TrimTimes) -> Planned<Purged> {
-    Ok(deletion(move |tx| gc::trim_times(tx, step.to_ms)))
+    Ok(deletion(move |tx| gc::trim_times(tx, ClusterTime::from_millis(step.to_ms))))
 }
 
 /// Plans a step that deletes garbage, which every node counts in its metrics.

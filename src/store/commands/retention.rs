@@ -1,5 +1,7 @@
 //! Commands on tags, which keep a revision of a collection readable.
 
+use std::time::Duration;
+
 use ratoon_model::limits::TTL_MS_MAX;
 use ratoon_model::proto::{invalid, note_from, revision_from, scope_from, v1};
 use ratoon_model::types::{Failure, Name, Note, Permission, Scope};
@@ -8,16 +10,16 @@ use crate::history::retention;
 use crate::transaction::audit::Audit;
 use crate::transaction::plan::{Planned, Rules};
 
-pub const TEMPORARY_TAG_TTL_MS_MAX: u64 = 24 * 3600 * 1000;
+pub const TEMPORARY_TAG_TTL_MAX: Duration = Duration::from_hours(24);
 
 pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagResponse> {
     let scope = scope_from(request.collection, &request.namespace)?;
     let tag = Name::parse("tag", &request.tag)?;
     let revision = revision_from(request.revision)?;
     let note = note_from(request.note)?;
-    let ttl_ms = ttl_from(request.ttl_ms, &scope)?;
+    let ttl = ttl_from(request.ttl_ms, &scope)?;
     if tag.is_temporary_tag() {
-        validate_temporary(ttl_ms, &note)?;
+        validate_temporary(ttl, &note)?;
     }
 
     Ok(rules("create tag", &scope, &tag)
@@ -25,7 +27,7 @@ pub fn create_tag(request: v1::CreateTagRequest) -> Planned<v1::CreateTagRespons
         .metered()
         .despite_protection()
         .call(move |tx| {
-            let tag = retention::create_tag(tx, &scope, &tag, &revision, note, ttl_ms)?;
+            let tag = retention::create_tag(tx, &scope, &tag, &revision, note, ttl)?;
             Ok(v1::CreateTagResponse { tag: Some(tag), index: tx.index() })
         }))
 }
@@ -49,18 +51,18 @@ fn rules(action: &'static str, scope: &Scope, tag: &Name) -> Rules {
         .audit(Audit::data(action, format!("{scope}@{tag}")).within(&scope.namespace))
 }
 
-fn ttl_from(ttl_ms: u64, scope: &Scope) -> Result<Option<u64>, Failure> {
+fn ttl_from(ttl_ms: u64, scope: &Scope) -> Result<Option<Duration>, Failure> {
     match ttl_ms {
         0 => Ok(None),
         // Tags expire a few at a time, so a clone of the namespace could miss collections.
         _ if scope.name.is_none() => Err(invalid("only the tag of one collection can have a TTL")),
-        1..=TTL_MS_MAX => Ok(Some(ttl_ms)),
+        1..=TTL_MS_MAX => Ok(Some(Duration::from_millis(ttl_ms))),
         _ => Err(invalid(format!("ttl_ms is {ttl_ms}, but may be at most {TTL_MS_MAX}"))),
     }
 }
 
-fn validate_temporary(ttl_ms: Option<u64>, note: &Note) -> Result<(), Failure> {
-    if ttl_ms.is_some_and(|ms| ms <= TEMPORARY_TAG_TTL_MS_MAX) && note.message.is_empty() {
+fn validate_temporary(ttl: Option<Duration>, note: &Note) -> Result<(), Failure> {
+    if ttl.is_some_and(|ttl| ttl <= TEMPORARY_TAG_TTL_MAX) && note.message.is_empty() {
         return Ok(());
     }
     Err(invalid("a tag that begins with tmp- needs a TTL of at most a day, and has no message")

@@ -140,8 +140,8 @@ impl ExpiryKey {
 
     /// The lowest key of this series whose deadline has not passed at a time.
     pub fn bound_at(&self, time: CommitTime, shift: RunningTime) -> ExpiryKey {
-        let by_monotonic = i128::from(time.monotonic_ms) - i128::from(shift.ms);
-        let by_assumed = i128::from(time.assumed_ms)
+        let by_monotonic = i128::from(time.monotonic.as_millis()) - i128::from(shift.ms);
+        let by_assumed = i128::from(time.assumed.as_millis())
             - i128::from(shift.assumed_ms())
             - i128::from(self.ahead_ms);
         let ms = (by_monotonic.min(by_assumed) + 1).clamp(0, u64::MAX.into()) as u64;

@@ -11,10 +11,13 @@ pub mod rules;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::time::Duration;
 
 use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX};
-use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime};
+use ratoon_model::types::{
+    ClusterTime, Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime,
+};
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
 use super::catalog::{descriptor_at, is_restorable, name_in};
@@ -161,7 +164,7 @@ fn begin_pass(tx: &Transaction<'_>, id: LayerId, layer: &mut Layer) -> Result<Pa
     advance_horizon(tx, layer)?;
     let retained = retained_commits(tx, id)?;
     let everything = is_dead(tx, id, layer)?;
-    layer.passed_ms = tx.time().monotonic_ms;
+    layer.passed_at = tx.time().monotonic;
     let Copies { wanted, complete, .. } = layer.copies;
     layer.copies = Copies { wanted, complete, ..Copies::default() };
     let stored = &mut layer.stored;
@@ -187,14 +190,14 @@ fn advance_horizon(tx: &Transaction<'_>, layer: &mut Layer) -> Result<(), StateE
     if layer.staging.is_some() {
         return Ok(());
     }
-    let horizon = horizon(tx, layer.settings.history_ms)?.unwrap_or_default();
+    let horizon = horizon(tx, layer.settings.history())?.unwrap_or_default();
     let horizon = tx.state.features.holds(tx)?.limit(layer, horizon);
     layer.gc_horizon = layer.gc_horizon.max(horizon);
     Ok(())
 }
 
-fn horizon(tx: &Transaction<'_>, history_ms: u64) -> Result<Option<Commit>, StateError> {
-    last_of_age(tx, tx.time(), history_ms)
+fn horizon(tx: &Transaction<'_>, history: Duration) -> Result<Option<Commit>, StateError> {
+    last_of_age(tx, tx.time(), history)
 }
 
 /// Deletes the obsolete versions of a key, and counts the others.
@@ -437,21 +440,21 @@ pub(crate) fn trim_limit(
     visibility::visible_up_to(view, id, layer, index)
 }
 
-/// Deletes the commit times up to `to_ms` that are below the GC horizons of all layers. Keeps the
+/// Deletes the commit times up to `to` that are below the GC horizons of all layers. Keeps the
 /// newest of these times, because it tells the last index committed by the lowest horizon.
-pub fn trim_times(tx: &mut Transaction<'_>, to_ms: u64) -> Result<Purged, RequestError> {
+pub fn trim_times(tx: &mut Transaction<'_>, to: ClusterTime) -> Result<Purged, RequestError> {
     let horizons = tx.state.counters.horizons;
-    if horizons.floor_ms < to_ms || horizons.pass.is_some() {
+    if horizons.floor < to || horizons.pass.is_some() {
         tx.state.counters.horizons = move_horizons(tx, horizons)?;
     }
-    let Horizons { floor_ms, pass } = tx.state.counters.horizons;
-    let to = to_ms.min(floor_ms);
+    let Horizons { floor, pass } = tx.state.counters.horizons;
+    let to = to.min(floor);
     let done = pass.is_none();
     let mut removed = Removed::default();
     let Some(newest) = last_commit(tx, to)? else {
         return Ok(removed.purged(done));
     };
-    let end = TIMES.encode_key(&newest.time.monotonic_ms);
+    let end = TIMES.encode_key(&newest.time.monotonic);
     let older = KeyRange { end, ..TIMES.scan().range };
     let rows: Result<Vec<_>, _> = older.rows(tx).collect();
     for (key, row) in rows? {
@@ -466,7 +469,7 @@ pub fn trim_times(tx: &mut Transaction<'_>, to_ms: u64) -> Result<Purged, Reques
 ///
 /// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
 fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizons, StateError> {
-    let (from, mut lowest_ms) = horizons.pass.unwrap_or((0, tx.time().monotonic_ms));
+    let (from, mut lowest) = horizons.pass.unwrap_or((0, tx.time().monotonic));
     let page = LAYERS.scan().starting_at(&from).rows(tx);
     let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
     let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
@@ -474,21 +477,21 @@ fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizon
     let mut by_history = BTreeMap::new();
     let holds = tx.state.features.holds(tx)?;
     for (id, mut layer) in page {
-        let history_ms = layer.settings.history_ms;
-        let horizon = match by_history.entry(history_ms) {
+        let history = layer.settings.history();
+        let horizon = match by_history.entry(history) {
             Entry::Occupied(known) => *known.get(),
-            Entry::Vacant(unknown) => *unknown.insert(horizon(tx, history_ms)?.unwrap_or_default()),
+            Entry::Vacant(unknown) => *unknown.insert(horizon(tx, history)?.unwrap_or_default()),
         };
         let horizon = holds.limit(&layer, horizon);
         if layer.pass.is_none() && layer.staging.is_none() && layer.gc_horizon < horizon {
             layer.gc_horizon = horizon;
             LAYERS.put(tx, &id, &layer);
         }
-        lowest_ms = lowest_ms.min(layer.gc_horizon.time.monotonic_ms);
+        lowest = lowest.min(layer.gc_horizon.time.monotonic);
     }
     Ok(match next {
-        Some((id, _)) => Horizons { pass: Some((id, lowest_ms)), ..horizons },
-        None => Horizons { floor_ms: lowest_ms.max(horizons.floor_ms), pass: None },
+        Some((id, _)) => Horizons { pass: Some((id, lowest)), ..horizons },
+        None => Horizons { floor: lowest.max(horizons.floor), pass: None },
     })
 }
 

@@ -2,17 +2,18 @@
 //! restored what, and why. `read/log.rs` adds the tags.
 //!
 //! A revert compares the content before an entry with the content after it. An entry that has
-//! replaced records retains both for the collection's `undo_ms`. A deletion or a drop retains nothing,
+//! replaced records retains both for the collection's `undo_period`. A deletion or a drop retains nothing,
 //! so it can be reverted as long as the history lasts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use prost::Message;
 use ratoon_model::proto::internal::v1::{LayerAt, LogRow};
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
-use ratoon_model::types::{CollectionId, Index, Note};
+use ratoon_model::types::{CollectionId, Index, Note, UnixTime};
 
 use super::retention::{release, retain_readable};
 use crate::commits::last_of_age;
@@ -95,10 +96,10 @@ pub fn append_to_log(
     before: Option<ReadView>,
 ) -> Result<(), StateError> {
     let index = tx.index();
-    let unix_ms = tx.time().unix_ms;
+    let unix_ms = tx.time().unix.as_millis();
     let after = current_read_view(tx, collection_id)?;
-    let undo_ms = tx.layer(after.layers[0].layer)?.settings.undo_ms;
-    let before = if undo_ms > 0 { before } else { None };
+    let undo_period = tx.layer(after.layers[0].layer)?.settings.undo();
+    let before = if undo_period.is_zero() { None } else { before };
     let undo_index = before.as_ref().map(|before| before.index);
 
     let mut retained = Vec::new();
@@ -113,7 +114,7 @@ pub fn append_to_log(
             )?;
             retained.push(side.top());
         }
-        deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), Some(undo_ms))?;
+        deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), Some(undo_period))?;
     }
 
     let sequence = make_room_in_log(tx, collection_id, entry.kind())?;
@@ -150,8 +151,8 @@ fn prune_deletions(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
 ) -> Result<u64, StateError> {
-    let history_ms = tx.layer(tx.descriptor(collection_id)?.layer)?.settings.history_ms;
-    let horizon = last_of_age(tx, tx.time(), history_ms)?;
+    let history = tx.layer(tx.descriptor(collection_id)?.layer)?.settings.history();
+    let horizon = last_of_age(tx, tx.time(), history)?;
     let Some(Commit { index, .. }) = horizon else { return Ok(0) };
     let past = LOG.of(&collection_id).starting_at(&Reverse(index));
     let past = past.rows(tx).take(PRUNED_ENTRIES_MAX);
@@ -222,16 +223,16 @@ pub fn end_undo(
 pub(crate) fn shorten_undo(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
-    undo_ms: u64,
+    undo_period: Duration,
 ) -> Result<(), StateError> {
     let now = tx.time();
     for (Reverse(index), row) in LOG.of(&collection_id).all(tx)? {
         let owner = Expiring::Undo(collection_id, index);
         let Some(end) = deadline_of(tx, &owner)? else { continue };
         let entry = row.entry.unwrap_or_default();
-        let end_unix_ms = entry.unix_ms + undo_ms;
-        if end_unix_ms < end.unix_at(now) {
-            deadlines::set_deadline(tx, owner, Some(end_unix_ms.saturating_sub(now.unix_ms)))?;
+        let undo_end = UnixTime::from_millis(entry.unix_ms) + undo_period;
+        if undo_end < end.unix_at(now) {
+            deadlines::set_deadline(tx, owner, Some(undo_end - now.unix))?;
         }
     }
     Ok(())

@@ -7,6 +7,8 @@
 //!
 //! The TTL of a tag is a deadline (`deadlines.rs`). `temporary_tags.rs` limits the tags of readers.
 
+use std::time::Duration;
+
 use ratoon_model::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
@@ -109,18 +111,18 @@ pub fn create_tag(
     tag: &Name,
     revision: &Revision,
     note: Note,
-    ttl_ms: Option<u64>,
+    ttl: Option<Duration>,
 ) -> Result<v1::Tag, RequestError> {
     let client = tx.client_name().to_owned();
     let Note { author, message } = note;
     let row = Tag { client, author, message, ..Tag::default() };
     let Tag { at, client, author, message, .. } = match scope.collection() {
-        Some(collection) => tag_collection(tx, &collection, tag, revision, row, ttl_ms)?,
+        Some(collection) => tag_collection(tx, &collection, tag, revision, row, ttl)?,
         None => tag_namespace(tx, scope, tag, revision, row)?,
     };
 
-    let expires_unix_ms = ttl_ms.map(|ttl_ms| tx.time().unix_ms + ttl_ms);
-    let (index, unix_ms) = (at.index, at.time.unix_ms);
+    let expires_unix_ms = ttl.map(|ttl| tx.time().after(ttl).unix.as_millis());
+    let (index, unix_ms) = (at.index, at.time.unix.as_millis());
     Ok(v1::Tag { name: tag.to_string(), index, unix_ms, client, author, message, expires_unix_ms })
 }
 
@@ -155,7 +157,7 @@ fn tag_collection(
     tag: &Name,
     revision: &Revision,
     row: Tag,
-    ttl_ms: Option<u64>,
+    ttl: Option<Duration>,
 ) -> Result<Tag, RequestError> {
     let (collection_id, read_view) = own_revision(tx, collection, revision)?;
     let key = (collection_id, tag.clone());
@@ -165,14 +167,14 @@ fn tag_collection(
         let Tag { at, namespace_index, .. } = known;
         let has_ttl = deadline_of(tx, &expiring)?.is_some();
         let is_repeated = at.index == read_view.index
-            && has_ttl == ttl_ms.is_some()
+            && has_ttl == ttl.is_some()
             && row.namespace_index.is_none_or(|index| namespace_index == Some(index));
         if !is_repeated {
             let message = format!("{collection} has a tag {tag} already, at index {}", at.index);
             return Err(Failure::new(Code::AlreadyExists, message).into());
         }
         permissions::require_creator_or_owner(tx, &known.client, &collection.namespace)?;
-        deadlines::set_deadline(tx, expiring, ttl_ms)?;
+        deadlines::set_deadline(tx, expiring, ttl)?;
         return Ok(known);
     }
 
@@ -183,7 +185,7 @@ fn tag_collection(
     let (layer, at) = retain_read_view(tx, &read_view, owner, collection)?;
     let row = Tag { at, layer, ..row };
     TAGS.put(tx, &key, &row);
-    deadlines::set_deadline(tx, expiring, ttl_ms)?;
+    deadlines::set_deadline(tx, expiring, ttl)?;
     Ok(row)
 }
 

@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use ratoon_model::kv::Family;
 use ratoon_model::pack::PackId;
+use ratoon_model::types::ClusterTime;
 use ratoon_model::types::{CollectionName, Name, NamespacePattern, NodeId, Scope, TokenId};
 
 use super::error::StateError;
@@ -87,6 +88,16 @@ impl Key for u64 {
 
     fn read(bytes: &mut &[u8]) -> Option<u64> {
         Key::read(bytes).map(u64::from_be_bytes)
+    }
+}
+
+impl Key for ClusterTime {
+    fn write(&self, bytes: &mut Vec<u8>) {
+        self.as_millis().write(bytes);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Option<ClusterTime> {
+        Key::read(bytes).map(ClusterTime::from_millis)
     }
 }
 

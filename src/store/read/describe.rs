@@ -189,7 +189,7 @@ pub fn list_tags_up_to(
             let index = if scope.name.is_some() { Some(at.index) } else { namespace_index };
             let Some(index) = index else { continue };
 
-            let unix_ms = at.time.unix_ms;
+            let unix_ms = at.time.unix.as_millis();
             let expiring = Expiring::Tag(entry.collection_id, name.clone());
             let expires_unix_ms = expires_unix_ms(view, expiring)?;
             let tag = v1::Tag {
@@ -241,7 +241,7 @@ fn collection(
         name: Some(name.into()),
         collection_id,
         created_index: descriptor.created.index,
-        created_unix_ms: descriptor.created.time.unix_ms,
+        created_unix_ms: descriptor.created.time.unix.as_millis(),
         records,
         bytes,
         inexact,
@@ -251,7 +251,7 @@ fn collection(
         settings: Some(layer.settings.into()),
         origin: descriptor.origin.map(|from| origin(view, from)).transpose()?,
         gc_horizon_index: gc_horizon.index,
-        gc_horizon_unix_ms: gc_horizon.time.unix_ms,
+        gc_horizon_unix_ms: gc_horizon.time.unix.as_millis(),
         expires_unix_ms: expires_unix_ms(view, Expiring::Collection(collection_id))?,
         charged_bytes: None,
         content_bytes: None,
@@ -268,7 +268,7 @@ fn with_charge(view: &dyn View, collection: v1::Collection) -> Result<v1::Collec
 fn origin(view: &dyn View, origin: Origin) -> Result<v1::Origin, StateError> {
     let Origin { collection_id, at } = origin;
     let name = current_name(view, collection_id)?.as_ref().map(Into::into);
-    Ok(v1::Origin { name, collection_id, index: at.index, unix_ms: at.time.unix_ms })
+    Ok(v1::Origin { name, collection_id, index: at.index, unix_ms: at.time.unix.as_millis() })
 }
 
 impl From<Settings> for SettingsChange {

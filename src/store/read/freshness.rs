@@ -1,5 +1,8 @@
 //! Reads that limit how far a copy may be behind the cluster that it follows.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Code, CollectionName, Failure, Revision, ShownDuration};
 
@@ -29,8 +32,8 @@ pub fn require_fresh(
         return behind(format!("{name} has no content of the cluster that accepts the writes"));
     };
 
-    let now_ms = APPLIED.read(view)?.time.assumed_ms;
-    let age_ms = now_ms.saturating_sub(content.at_ms).saturating_add(content.age_ms);
+    let now = APPLIED.read(view)?.time.assumed;
+    let age = now - content.at + Duration::from_millis(content.age_ms);
     let reached = content.source_index;
     match *revision {
         Revision::SourceIndex(index) if reached < index => {
@@ -40,10 +43,9 @@ pub fn require_fresh(
         Revision::Within(_) if source_has_ended => {
             behind(format!("{name} follows a source that is fenced"))
         }
-        Revision::Within(age_ms_max) if age_ms >= age_ms_max => behind(format!(
-            "{name} may be too far behind its source: over {}",
-            ShownDuration(age_ms)
-        )),
+        Revision::Within(age_ms_max) if milliseconds(age) >= age_ms_max => {
+            behind(format!("{name} may be too far behind its source: over {}", ShownDuration(age)))
+        }
         _ => Ok(()),
     }
 }

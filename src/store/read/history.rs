@@ -18,7 +18,7 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::{HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use ratoon_model::types::{
     Code, CollectionId, CollectionName, CommitTime, Failure, HistoryOptions, HistoryPage, Index,
-    KeyVersion, Record, Revision, validate_key,
+    KeyVersion, Record, Revision, UnixTime, validate_key,
 };
 
 use super::page_cursor::{PageCursor, invalid};
@@ -43,8 +43,8 @@ enum Change {
 }
 
 impl Change {
-    fn has_expired_by(&self, unix_ms: u64) -> bool {
-        matches!(self, Change::Put(Record { expires_unix_ms: Some(end), .. }) if *end <= unix_ms)
+    fn has_expired_by(&self, unix_time: UnixTime) -> bool {
+        matches!(self, Change::Put(Record { expires_unix_ms: Some(end), .. }) if *end <= unix_time.as_millis())
     }
 }
 
@@ -258,12 +258,16 @@ impl HistoryReader<'_> {
             return Ok(false);
         }
         self.bytes += bytes;
-        let unix_ms = if version >= self.oldest_timed {
-            Some(time_of(self.view, version)?.unix_ms)
+        let unix_time = if version >= self.oldest_timed {
+            Some(time_of(self.view, version)?.unix)
         } else {
             None
         };
-        self.page.versions.push(KeyVersion { version, unix_ms, record });
+        self.page.versions.push(KeyVersion {
+            version,
+            unix_ms: unix_time.map(UnixTime::as_millis),
+            record,
+        });
         Ok(true)
     }
 
@@ -330,7 +334,7 @@ impl HistoryReader<'_> {
                     let published = publications.of_row([], layer.layer, version, stamp)?;
                     let index = adoption.unwrap_or(published).index;
                     let mut change = self.change(layer, index, record);
-                    if adoption.is_some_and(|it| change.has_expired_by(it.unix_ms)) {
+                    if adoption.is_some_and(|it| change.has_expired_by(it.unix_time)) {
                         // This version was never visible in this collection.
                         change = Change::Deleted;
                     }
@@ -445,7 +449,9 @@ impl HistoryReader<'_> {
             },
             version,
             content_type: content_type.to_owned(),
-            expires_unix_ms: layer.shifted(expires).map(|deadline| deadline.unix_at(self.time)),
+            expires_unix_ms: layer
+                .shifted(expires)
+                .map(|deadline| deadline.unix_at(self.time).as_millis()),
         })
     }
 }

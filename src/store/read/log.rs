@@ -60,14 +60,14 @@ pub fn audit(view: &dyn View, before: Index) -> Result<LogResponse, StateError> 
     for part in AuditPart::ALL {
         let older = part.table().scan().before(&before);
         for (index, row) in older.last_rows(view, LOG_PAGE_ENTRIES)? {
-            let AuditEntry { unix_ms, client, action, object } = row;
+            let AuditEntry { unix_time, client, action, object } = row;
             let kind = Kind::Audit.into();
             let of_clone = part == AuditPart::Clones;
             let rest = LogEntry::default();
             entries.push(LogEntry {
                 kind,
                 index,
-                unix_ms,
+                unix_ms: unix_time.as_millis(),
                 client,
                 action,
                 object,
@@ -135,7 +135,7 @@ fn add_tags(
         page.add(LogEntry {
             kind: Kind::Tag.into(),
             index,
-            unix_ms: row.at.time.unix_ms,
+            unix_ms: row.at.time.unix.as_millis(),
             collection: Some(name.into()),
             client: row.client,
             author: row.author,
@@ -156,7 +156,7 @@ fn add_entries(
     before: Index,
 ) -> Result<(), StateError> {
     let layer = catalog::layer(view, catalog::newest_descriptor(view, collection_id)?.layer)?;
-    let now_unix_ms = read::time(view)?.unix_ms;
+    let now_unix_ms = read::time(view)?.unix.as_millis();
     let newest = Reverse(before.saturating_sub(1));
     for row in LOG.of(&collection_id).starting_at(&newest).rows(view).take(LOG_PAGE_ENTRIES) {
         let (Reverse(index), row) = row?;

@@ -55,7 +55,7 @@ impl Value {
 
     pub fn into_record(self, key: Bytes, now: CommitTime) -> Record {
         let Value { published, expires, content_type, bytes: value, .. } = self;
-        let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now));
+        let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now).as_millis());
         Record { key, value, version: published.index, content_type, expires_unix_ms }
     }
 }

@@ -17,6 +17,7 @@ mod scan;
 mod sources;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use bytes::Bytes;
 use lookup::Lookup;
@@ -27,7 +28,7 @@ use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     ClusterId, CollectionName, CommitTime, ConfState, FeatureLevel, Index, Keyring, Name, Node,
-    NodeId, Pin, Record, RegisteredClient, Revision, validate_key,
+    NodeId, Pin, Record, RegisteredClient, Revision, UnixTime, validate_key,
 };
 use read_view::{ReadView, resolve};
 
@@ -48,7 +49,7 @@ pub use describe::{
 };
 pub use history::history;
 pub use merge_iterator::ScanBudget;
-pub use modified::{modified_unix_ms, published_unix_ms};
+pub use modified::{modified_at, published_at};
 pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
 pub use sources::view_for;
@@ -67,8 +68,8 @@ pub fn time(view: &dyn View) -> Result<CommitTime, StateError> {
 }
 
 /// How far the time of day has stepped forward without a confirmation.
-pub fn clock_unconfirmed_ms(view: &dyn View) -> Result<u64, StateError> {
-    Ok(APPLIED.read(view)?.clock.unconfirmed_ms())
+pub fn clock_unconfirmed(view: &dyn View) -> Result<Duration, StateError> {
+    Ok(APPLIED.read(view)?.clock.unconfirmed())
 }
 
 pub fn conf_state(view: &dyn View) -> Result<ConfState, StateError> {
@@ -123,8 +124,8 @@ pub fn pins(view: &dyn View) -> Result<Vec<Pin>, StateError> {
 }
 
 /// When the cluster was created, by the clock of the first node.
-pub fn created_unix_ms(view: &dyn View) -> Result<u64, StateError> {
-    Ok(CLUSTER.read(view)?.created_unix_ms)
+pub fn created_at(view: &dyn View) -> Result<UnixTime, StateError> {
+    Ok(CLUSTER.read(view)?.created_at)
 }
 
 /// All namespaces, sorted by name. Without their quotas, because counting a quota reads all
@@ -135,7 +136,7 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
         Ok(v1::Namespace {
             name: name.to_string(),
             created_index: row.created_index,
-            created_unix_ms: row.created_unix_ms,
+            created_unix_ms: row.created_at.as_millis(),
             quota: None,
             file_store: None,
             is_protected: row.is_protected(),
@@ -147,7 +148,7 @@ pub fn list_namespaces(view: &dyn View) -> Result<Vec<v1::Namespace>, StateError
 }
 
 pub fn expires_unix_ms(view: &dyn View, owner: Expiring) -> Result<Option<u64>, StateError> {
-    deadline_of(view, &owner)?.map(|end| Ok(end.unix_at(time(view)?))).transpose()
+    deadline_of(view, &owner)?.map(|end| Ok(end.unix_at(time(view)?).as_millis())).transpose()
 }
 
 pub fn collection_names(
@@ -194,7 +195,7 @@ fn get_in(
         value: found.taken.1,
         version: found.published.index,
         content_type: found.taken.0,
-        expires_unix_ms: found.expires.map(|deadline| deadline.unix_at(read_view.time)),
+        expires_unix_ms: found.expires.map(|deadline| deadline.unix_at(read_view.time).as_millis()),
     }))
 }
 
@@ -244,6 +245,6 @@ fn record_of(visible: VisibleRecord<'_>, time: CommitTime, without_value: bool) 
         value: if without_value { Bytes::new() } else { Bytes::copy_from_slice(visible.value) },
         version: visible.published.index,
         content_type: visible.content_type.to_owned(),
-        expires_unix_ms: visible.expires.map(|deadline| deadline.unix_at(time)),
+        expires_unix_ms: visible.expires.map(|deadline| deadline.unix_at(time).as_millis()),
     }
 }

@@ -10,8 +10,8 @@
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::LayerAt;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, Revision,
-    RunningTime, Scope, ShownTime,
+    ClusterTime, Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name,
+    Revision, RunningTime, Scope, ShownTime, UnixTime,
 };
 
 use super::freshness::require_fresh;
@@ -26,7 +26,8 @@ use crate::visibility::{self, window_at};
 
 /// A commit time at which nothing has expired. A read at this time sees records until garbage
 /// collection removes them.
-pub const BEFORE_EXPIRY: CommitTime = CommitTime { monotonic_ms: 0, assumed_ms: 0, unix_ms: 0 };
+pub const BEFORE_EXPIRY: CommitTime =
+    CommitTime { monotonic: ClusterTime::ZERO, assumed: ClusterTime::ZERO, unix: UnixTime::ZERO };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadView {
@@ -100,8 +101,12 @@ pub fn resolve(
         catalog::collection(view, name)?;
 
     if let (Revision::Time(unix_ms), Some(_)) = (revision, watermark)
-        && let Some(index) =
-            visibility::watermark_by_time(view, layer, &catalog::layer(view, layer)?, *unix_ms)?
+        && let Some(index) = visibility::watermark_by_time(
+            view,
+            layer,
+            &catalog::layer(view, layer)?,
+            UnixTime::from_millis(*unix_ms),
+        )?
     {
         return resolve(view, name, &Revision::Index(index));
     }
@@ -120,10 +125,10 @@ pub fn resolve(
         Revision::Index(index) => *index,
         Revision::Ago(ms) => {
             let now = APPLIED.read(view)?.time;
-            let then = Revision::Time(now.unix_ms.saturating_sub(*ms));
+            let then = Revision::Time(now.unix.as_millis().saturating_sub(*ms));
             return resolve(view, name, &then);
         }
-        Revision::Time(unix_ms) => match index_at(view, *unix_ms)? {
+        Revision::Time(unix_ms) => match index_at(view, UnixTime::from_millis(*unix_ms))? {
             Some(index) => index,
             // The history of a collection never begins before the oldest known commit time.
             None => {
@@ -193,17 +198,19 @@ pub fn index_of(
     match (revision, scope.collection()) {
         (Revision::Now, _) => Ok(applied.index),
         (Revision::Index(index), _) => Ok(*index),
-        (Revision::Ago(ms), _) => {
-            index_of(view, scope, &Revision::Time(applied.time.unix_ms.saturating_sub(*ms)))
-        }
-        (Revision::Time(unix_ms), _) => match index_at(view, *unix_ms)? {
+        (Revision::Ago(ms), _) => index_of(
+            view,
+            scope,
+            &Revision::Time(applied.time.unix.as_millis().saturating_sub(*ms)),
+        ),
+        (Revision::Time(unix_ms), _) => match index_at(view, UnixTime::from_millis(*unix_ms))? {
             Some(index) => Ok(index),
             None => {
                 let oldest = oldest_commit(view)?;
                 let message = format!(
                     "{} is before the known history, which reaches back to {} (index {})",
                     ShownTime(*unix_ms),
-                    ShownTime(oldest.time.unix_ms),
+                    ShownTime(oldest.time.unix.as_millis()),
                     oldest.index
                 );
                 Err(Failure::new(Code::BelowGcHorizon, message)

@@ -1,14 +1,16 @@
 //! Rows of namespaces and collections, and of what retains their history.
 
+use std::time::Duration;
+
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::RunningTime;
+use ratoon_model::types::{ClusterTime, RunningTime, UnixTime};
 
 use super::{Commit, CommitTime, LayerRef};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Namespace {
     pub created_index: u64,
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
     /// The namespace that this one was cloned from; None if it is not a clone.
     pub source: Option<SourceNamespace>,
     /// The clients to which the creator of this namespace has granted a permission in it.
@@ -131,7 +133,17 @@ pub struct Upstream {
 pub struct Freshness {
     pub source_index: u64,
     /// When it was published here, by the assumed clock.
-    pub at_ms: u64,
+    pub at: ClusterTime,
     /// An upper bound of its age at that time.
     pub age_ms: u64,
+}
+
+impl Settings {
+    pub fn history(&self) -> Duration {
+        Duration::from_millis(self.history_ms)
+    }
+
+    pub fn undo(&self) -> Duration {
+        Duration::from_millis(self.undo_ms)
+    }
 }

@@ -1,6 +1,7 @@
 //! Rows for change feeds, merges and replications.
 
 use bincode::{BorrowDecode, Encode};
+use ratoon_model::types::ClusterTime;
 
 use super::{Commit, CommitTime, Counts};
 
@@ -87,7 +88,7 @@ pub struct LagGuard {
     pub slot: String,
     /// The collection whose writes are guarded; 0: all collections of the namespace.
     pub collection_id: u64,
-    pub until_ms: u64,
+    pub until: ClusterTime,
 }
 
 /// Changes of the same kind in one version; layer, index and the last user key are the key. See

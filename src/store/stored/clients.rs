@@ -3,6 +3,7 @@
 use bincode::{BorrowDecode, Encode};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
+use ratoon_model::types::UnixTime;
 
 /// A client that may use the cluster; its name is the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
@@ -32,8 +33,8 @@ impl Client {
 /// An administrative change; its index is the key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct AuditEntry {
-    /// Commit time, ms since 1970.
-    pub unix_ms: u64,
+    /// Commit time.
+    pub unix_time: UnixTime,
     /// The client that made it; empty: a node.
     pub client: String,
     /// The kind of change in human-readable form, like `drop collection`.

@@ -1,7 +1,7 @@
 //! Rows of the cluster as a whole: its progress, its clock and its nodes.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{self, NodeId};
+use ratoon_model::types::{self, ClusterTime, NodeId, UnixTime};
 
 use super::LagGuard;
 
@@ -10,11 +10,11 @@ use super::LagGuard;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct TimeRow {
     pub index: u64,
-    /// Time of day minus monotonic time. Constant since `era_began_ms`.
+    /// Time of day minus monotonic time. Constant since `era_began`.
     pub ahead_ms: i64,
     /// Assumed time minus monotonic time.
     pub assumed_ahead_ms: i64,
-    pub era_began_ms: u64,
+    pub era_began: ClusterTime,
 }
 
 /// Raft membership at the applied index; lists are sorted.
@@ -58,7 +58,7 @@ impl From<ConfState> for types::ConfState {
 pub struct Cluster {
     pub id: [u8; 16],
     /// The creation time, by the clock of the first node.
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
     /// The encoded keyring; see `codec::keys`.
     pub keyring: Vec<u8>,
     /// The skipped indexes: one gap for each restore or recovery, the oldest first.
@@ -88,7 +88,7 @@ pub struct Counters {
     pub audited: [u64; 3],
     /// For clients with expensive writes: the monotonic time until which their rate limit is used
     /// up.
-    pub busy_until_ms: Vec<(String, u64)>,
+    pub busy_until: Vec<(String, ClusterTime)>,
     /// The number of stored events of collections. The next field has the index of the last deleted
     /// event.
     pub events: u64,
@@ -99,15 +99,15 @@ pub struct Counters {
     pub protected_namespaces: u64,
 }
 
-/// A pass over all layers, in several entries, that finds their lowest GC horizon. Monotonic times, ms.
+/// A pass over all layers, in several entries, that finds their lowest GC horizon.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Horizons {
     /// The lowest GC horizon that the last pass has found. No layer needs the commit times before
     /// it.
-    pub floor_ms: u64,
+    pub floor: ClusterTime,
     /// The progress of the running pass: the first layer that it has not seen, and the lowest
     /// horizon among the earlier layers.
-    pub pass: Option<(u64, u64)>,
+    pub pass: Option<(u64, ClusterTime)>,
 }
 
 /// The leadership priority of a node. There is no row if it is 0.
@@ -122,7 +122,7 @@ pub struct Pin {
     /// Snapshot id and its source.
     pub snapshot: Option<([u8; 32], u64)>,
     /// Monotonic time of the last renewal.
-    pub renewed_ms: u64,
+    pub renewed_at: ClusterTime,
 }
 
 impl From<&types::Pin> for Pin {
@@ -130,7 +130,7 @@ impl From<&types::Pin> for Pin {
         Pin {
             index: pin.index,
             snapshot: pin.snapshot.map(|(id, source)| (id.0, source.0)),
-            renewed_ms: pin.renewed_ms,
+            renewed_at: pin.renewed_at,
         }
     }
 }
@@ -144,7 +144,7 @@ impl Pin {
             snapshot: self
                 .snapshot
                 .map(|(id, source)| (ratoon_snapshot::Digest(id), NodeId(source))),
-            renewed_ms: self.renewed_ms,
+            renewed_at: self.renewed_at,
         }
     }
 }
@@ -153,10 +153,10 @@ impl Pin {
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Token {
     /// The monotonic time from which the join token is refused.
-    pub expires_ms: u64,
+    pub expires: ClusterTime,
     /// The time of day from which the join token is refused. Reaching either of the two times is
     /// enough.
-    pub expires_unix_ms: u64,
+    pub expires_at: UnixTime,
     /// Whether a node that joins with this token stays a learner until an operator promotes it.
     pub learner: bool,
     /// The node that joined with it.

@@ -1,7 +1,7 @@
 //! Rows of layers, and of the versions in them.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::RunningTime;
+use ratoon_model::types::{ClusterTime, RunningTime};
 
 use super::{ChangeLog, Commit, Frozen, Settings, Staging};
 
@@ -25,7 +25,7 @@ pub struct Layer {
     /// reference at exactly the index of the read. The horizon never moves back.
     pub gc_horizon: Commit,
     /// Monotonic time at which the last pass of garbage collection began; 0: there was none.
-    pub passed_ms: u64,
+    pub passed_at: ClusterTime,
     /// The garbage collection pass in progress.
     pub pass: Option<Pass>,
     /// Progress of a materialization.

@@ -3,6 +3,7 @@
 use bincode::{BorrowDecode, Encode};
 use ratoon_api::files::{ChunkRef, chunks_of};
 use ratoon_model::kv::Family;
+use ratoon_model::types::UnixTime;
 
 use super::{Record, decode, encode};
 use crate::error::StateError;
@@ -19,7 +20,7 @@ pub struct StampedRecord<'a> {
 pub struct Stamp {
     pub visible: Visible,
     /// The modification time. For a staged row, it is only a lower bound.
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
 }
 
 /// The index at which a row becomes visible.
@@ -42,14 +43,14 @@ pub struct Publication {
     pub rows: u64,
     /// The entry that has published them, and its time. None: they are still staged.
     pub index: Option<u64>,
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
 }
 
 /// The entry that has given a collection with records its name; the layer is the key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Arrival {
     pub index: u64,
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
 }
 
 /// Encodes a row of the family `Records`.

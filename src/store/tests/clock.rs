@@ -1,6 +1,8 @@
 //! Wrong clocks: nothing expires or is collected too early, nothing lasts for days too long, and
 //! times of the past stay readable.
 
+use std::time::Duration;
+
 use proptest::prelude::*;
 use ratoon_model::limits::{CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
 use ratoon_model::proto::v1;
@@ -28,7 +30,7 @@ trait Clocks {
 impl Clocks for Replica {
     fn step_clock(&mut self, by_ms: i64, is_confirmed: bool) -> u64 {
         let reply = self.run(Command::step_clock(by_ms, is_confirmed)).unwrap();
-        self.clock_ms = self.state.time().monotonic_ms;
+        self.clock_ms = self.state.time().monotonic.as_millis();
         reply.decode::<v1::ConfirmClockResponse>().unwrap().confirmed_ms
     }
 
@@ -44,11 +46,11 @@ impl Clocks for Replica {
         self.run_steps_after(ms);
         self.run(Command::OPEN_SESSION).unwrap();
         // A leader continues from the time of the state.
-        self.clock_ms = self.clock_ms.max(self.state.time().monotonic_ms);
+        self.clock_ms = self.clock_ms.max(self.state.time().monotonic.as_millis());
     }
 
     fn unix_ms(&self) -> u64 {
-        self.state.time().unix_ms
+        self.state.time().unix.as_millis()
     }
 
     fn has(&self, key: &str) -> bool {
@@ -83,7 +85,7 @@ fn a_clock_that_is_ahead_for_30_seconds_loses_nothing() {
     replica.pass(5_000);
     replica.put("k", "three");
     assert_eq!(replica.value_at("k", Revision::Ago(3_000)), Ok(Some("two".into())));
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 0);
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO);
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn a_step_counts_as_confirmed_after_a_day() {
     assert!(replica.has("b"));
     replica.pass(20);
     assert!(!replica.has("b"));
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 0);
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO);
     assert_eq!(replica.step_clock(0, true), 0, "nothing is left to confirm");
 }
 
@@ -177,7 +179,7 @@ fn a_flat_battery() {
     assert_eq!(replica.value_at("k", Revision::Time(1_000)), Err(Code::BelowGcHorizon));
     replica.pass(DAY_MS / 2);
     replica.go_ahead(then - 5_000);
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 0, "the clock only returned");
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO, "the clock only returned");
     assert!(replica.has("a"));
     let newest = Ok(Some("in 1970".into()));
     assert_eq!(
@@ -208,7 +210,7 @@ fn a_restored_machine() {
     assert_eq!(replica.value_at("k", later), Err(Code::InvalidArgument));
     replica.go_ahead(3 * DAY_MS - HOUR_MS);
     assert_eq!(replica.value_at("k", Revision::Time(now + DAY_MS)), Ok(Some("three".into())));
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 0);
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO);
 }
 
 #[test]
@@ -237,7 +239,8 @@ fn an_expired_record_does_not_return_when_the_clock_is_set_back() {
 #[test]
 fn an_unconfirmed_step_refuses_a_token_but_does_not_forget_it() {
     let mut replica = Replica::with_collection();
-    let create = |hash| Command::create_token(hash, HOUR_MS, false, String::new());
+    let create =
+        |hash| Command::create_token(hash, Duration::from_millis(HOUR_MS), false, String::new());
     let redeem = || Command::redeem_token([1; 32], addresses("two"), join_keys());
     replica.run(create([1; 32])).unwrap();
     replica.go_ahead(40 * DAY_MS);
@@ -258,14 +261,18 @@ fn a_confirmed_step_ages_records() {
     replica.run(expiring("c", "a", HOUR_MS)).unwrap();
     replica.step_clock(DAY_MS.cast_signed(), true);
     assert!(!replica.has("a"));
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 40 * DAY_MS, "it confirms only itself");
+    assert_eq!(
+        replica.state.clock_unconfirmed(),
+        Duration::from_millis(40 * DAY_MS),
+        "it confirms only itself"
+    );
 }
 
 #[test]
 fn a_cluster_without_collections_follows_any_clock() {
     let mut replica = Replica::new();
     replica.go_ahead(DAY_MS);
-    assert_eq!(replica.state.clock_unconfirmed_ms(), 0);
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO);
     replica.run(Command::create_collection(collection("c"))).unwrap();
     replica.go_ahead(DAY_MS);
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use ratoon_model::codec;
 use ratoon_model::kv::Family;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::read::{self, describe};
 use ratoon_store::stored::{self, Layer};
@@ -57,7 +58,7 @@ fn impossible_counts_halt_a_write() {
         }
     }
     let request = Request::from(Command::write(WriteBatch { writes: vec![delete("a")] }));
-    let entry = codec::encode_entry(0, &codec::encode_request(&request));
+    let entry = codec::encode_entry(ClusterTime::ZERO, &codec::encode_request(&request));
     let error = replica.apply(Payload::Command(entry)).unwrap_err();
     assert!(matches!(error, StateError::Corrupt { .. }));
 }

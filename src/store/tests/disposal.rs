@@ -1,5 +1,7 @@
 //! Purges, recursive drops, and the TTL of clones.
 
+use std::time::Duration;
+
 use ratoon_model::kv::Family;
 use ratoon_model::limits::RETENTIONS_PER_LAYER_MAX;
 use ratoon_model::proto::v1;
@@ -107,8 +109,8 @@ fn a_clone_is_purged_after_its_ttl_unless_that_is_changed() {
     for target in ["expires", "extended", "kept"] {
         replica.run(clone_default(target, 1_000, &[])).unwrap();
     }
-    replica.run(Command::set_ttl("extended", 9_000)).unwrap();
-    replica.run(Command::set_ttl("kept", 0)).unwrap();
+    replica.run(Command::set_ttl("extended", Duration::from_secs(9))).unwrap();
+    replica.run(Command::set_ttl("kept", Duration::ZERO)).unwrap();
     replica.run_steps_after(999);
     assert_eq!(namespaces(&replica).len(), 4);
     replica.run_steps_after(1);
@@ -120,11 +122,17 @@ fn a_clone_is_purged_after_its_ttl_unless_that_is_changed() {
 #[test]
 fn only_a_clone_expires_and_not_after_it_was_renamed() {
     let mut replica = Replica::with_records();
-    assert_refused(replica.run(Command::set_ttl("default", 1)), Code::InvalidArgument);
-    assert_refused(replica.run(Command::set_ttl("default/c", 1)), Code::InvalidArgument);
+    assert_refused(
+        replica.run(Command::set_ttl("default", Duration::from_millis(1))),
+        Code::InvalidArgument,
+    );
+    assert_refused(
+        replica.run(Command::set_ttl("default/c", Duration::from_millis(1))),
+        Code::InvalidArgument,
+    );
     for clone in ["d", "e"] {
         replica.run(clone_now("c", clone)).unwrap();
-        replica.run(Command::set_ttl(&format!("default/{clone}"), 1_000)).unwrap();
+        replica.run(Command::set_ttl(&format!("default/{clone}"), Duration::from_secs(1))).unwrap();
     }
     replica.run(rename("d", "promoted")).unwrap();
     replica.run_steps_after(1_000);
@@ -169,7 +177,7 @@ fn disposable_clones_have_their_own_part_of_the_audit() {
 fn a_collection_may_expire_together_with_its_namespace() {
     let mut replica = Replica::with_records();
     replica.run(clone_default("pr", 10_000, &[])).unwrap();
-    replica.run(Command::set_ttl("pr/c", 11_000)).unwrap();
+    replica.run(Command::set_ttl("pr/c", Duration::from_secs(11))).unwrap();
     replica.run_steps_after(20_000);
     assert_eq!(namespaces(&replica), ["default"]);
 }

@@ -7,6 +7,7 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::REQUEST_BYTES_MAX;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::{ClusterTime, UnixTime};
 use ratoon_store::error::StateError;
 use ratoon_store::stored::{self, Applied};
 use ratoon_store::{State, read};
@@ -18,7 +19,7 @@ fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
     assert_eq!((replica.state.applied(), replica.state.applied_term()), (1, 1));
     assert_eq!(replica.state.conf_state(), &members(&[1], &[]));
     assert_eq!(replica.state.cluster(), ClusterId([7; 16]));
-    assert_eq!(replica.state.time(), CommitTime::new(FOUNDED_MS));
+    assert_eq!(replica.state.time(), CommitTime::new(UnixTime::from_millis(FOUNDED_MS)));
     assert_eq!(replica.state.nodes()[0].addresses, addresses("one"));
     assert!(replica.state.pins().is_empty());
     let namespaces = read::list_namespaces(&replica.view()).unwrap();
@@ -50,7 +51,9 @@ fn an_entry_out_of_order_halts_the_node() {
 fn every_kind_of_entry_moves_the_applied_index() {
     let mut replica = Replica::new();
     replica.apply(Payload::Empty).unwrap();
-    replica.apply(Payload::Command(encode_entry(FOUNDED_MS + 5, &[]))).unwrap();
+    replica
+        .apply(Payload::Command(encode_entry(ClusterTime::from_millis(FOUNDED_MS + 5), &[])))
+        .unwrap();
     let conf_state = members(&[1], &[]);
     replica.apply(Payload::ConfChange { context: Bytes::new(), conf_state }).unwrap();
     assert_eq!(read::applied(&replica.view()).unwrap(), 4);
@@ -61,9 +64,12 @@ fn every_kind_of_entry_moves_the_applied_index() {
 fn commit_time_never_decreases() {
     let mut replica = Replica::new();
     for (clock, expected) in [(50, 50), (20, 50), (50, 50), (60, 60)] {
-        let entry = encode_entry(FOUNDED_MS + clock, &[]);
+        let entry = encode_entry(ClusterTime::from_millis(FOUNDED_MS + clock), &[]);
         replica.apply(Payload::Command(entry)).unwrap();
-        assert_eq!(replica.state.time(), CommitTime::new(FOUNDED_MS + expected));
+        assert_eq!(
+            replica.state.time(),
+            CommitTime::new(UnixTime::from_millis(FOUNDED_MS + expected))
+        );
     }
 }
 
@@ -71,7 +77,12 @@ fn commit_time_never_decreases() {
 fn the_times_family_contains_the_last_index_of_each_millisecond() {
     let mut replica = Replica::new();
     for clock in [0, 7, 7, 9] {
-        replica.apply(Payload::Command(encode_entry(FOUNDED_MS + clock, &[]))).unwrap();
+        replica
+            .apply(Payload::Command(encode_entry(
+                ClusterTime::from_millis(FOUNDED_MS + clock),
+                &[],
+            )))
+            .unwrap();
     }
     replica.apply(Payload::Empty).unwrap();
     let rows: Vec<_> = replica.rows(Family::Times).into_iter().collect();
@@ -84,7 +95,8 @@ fn the_times_family_contains_the_last_index_of_each_millisecond() {
 #[test]
 fn malformed_entries_are_refused_equally_by_every_replica() {
     let mut replica = Replica::new();
-    let mut garbled = Vec::from(encode_entry(FOUNDED_MS, b"\xff\xff\xff"));
+    let mut garbled =
+        Vec::from(encode_entry(ClusterTime::from_millis(FOUNDED_MS), b"\xff\xff\xff"));
     for entry in [garbled.clone(), garbled.split_off(garbled.len() - 3)] {
         let outcome = replica.apply(Payload::Command(entry.into())).unwrap();
         assert_refused(outcome.reply, Code::InvalidArgument);
@@ -96,7 +108,7 @@ fn malformed_entries_are_refused_equally_by_every_replica() {
 fn a_command_of_a_newer_release_halts_the_node() {
     let mut replica = Replica::new();
     // Field 99 of Request, an unknown command.
-    let entry = encode_entry(FOUNDED_MS, &[0x9a, 0x06, 0x00]);
+    let entry = encode_entry(ClusterTime::from_millis(FOUNDED_MS), &[0x9a, 0x06, 0x00]);
     let error = replica.apply(Payload::Command(entry)).unwrap_err();
     assert!(matches!(error, StateError::TooOld { .. }));
     // Field 15 of `Write` in place of `check`, an unknown action.
@@ -106,7 +118,7 @@ fn a_command_of_a_newer_release_halts_the_node() {
     let position = bytes.windows(2).rposition(|field| field == [0x32, 0]).unwrap();
     bytes[position] = 0x7a;
     let mut replica = Replica::new();
-    let entry = encode_entry(FOUNDED_MS, &bytes);
+    let entry = encode_entry(ClusterTime::from_millis(FOUNDED_MS), &bytes);
     let error = replica.apply(Payload::Command(entry)).unwrap_err();
     assert!(matches!(error, StateError::TooOld { .. }));
 }
@@ -117,7 +129,9 @@ fn an_invalid_request_is_refused_by_the_decoder_and_by_apply() {
     let bytes = Bytes::from_static(b"\x12\x04\x0a\x02NO");
     assert_refused(FEATURES.plan_request(bytes.clone()), Code::InvalidName);
     let mut replica = Replica::new();
-    let outcome = replica.apply(Payload::Command(encode_entry(FOUNDED_MS, &bytes))).unwrap();
+    let outcome = replica
+        .apply(Payload::Command(encode_entry(ClusterTime::from_millis(FOUNDED_MS), &bytes)))
+        .unwrap();
     assert_refused(outcome.reply, Code::InvalidName);
     let long = Bytes::from(vec![0; REQUEST_BYTES_MAX + 1]);
     assert_refused(FEATURES.plan_request(long), Code::BatchTooLarge);

@@ -213,7 +213,7 @@ fn follow(steps: Vec<Step>) {
         // Any command may be refused, as when the clone does not exist yet.
         match step {
             Step::Run(command) => drop(replica.run(command)),
-            Step::Wait(ms) => replica.clock_ms = replica.state.time().monotonic_ms + ms,
+            Step::Wait(ms) => replica.clock_ms = replica.state.time().monotonic.as_millis() + ms,
             Step::Clone(back) => {
                 let revision = Revision::Index(applied(&replica).saturating_sub(back));
                 drop(replica.run(clone_at("c", "d", revision)));

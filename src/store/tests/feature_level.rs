@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use ratoon_core::FEATURES;
 use ratoon_model::proto::internal::v1::{RaiseFeatureLevel, RedeemToken};
 use ratoon_model::types::{Code, FIRST_LEVEL, FeatureLevel, NodeId, Release, TEST_LEVEL};
@@ -50,7 +52,9 @@ fn the_chain_shows_a_node_that_applies_an_entry_at_another_level() {
 #[test]
 fn a_node_that_lacks_the_level_cannot_join_and_leaves_the_token_unused() {
     let mut replica = Replica::new();
-    replica.run(Command::create_token([1; 32], 1_000, false, String::new())).unwrap();
+    replica
+        .run(Command::create_token([1; 32], Duration::from_secs(1), false, String::new()))
+        .unwrap();
     let usual = || Command::redeem_token([1; 32], addresses("two"), join_keys());
     let Command::RedeemToken(redeem) = usual() else { unreachable!() };
     let levels = Some(FeatureLevels { lowest: TEST_LEVEL, highest: TEST_LEVEL });

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use ratoon_integrity::content_digest;
 use ratoon_model::kv::Family;
-use ratoon_model::types::RunningTime;
+use ratoon_model::types::{RunningTime, UnixTime};
 use ratoon_store::gc::rules::{GcDecision, GcRules, KeyVersions, Version};
 use ratoon_store::read::{self, describe};
 use ratoon_store::stored::{Commit, Stamp, Visible};
@@ -168,8 +168,8 @@ fn commit_times_below_every_gc_horizon_are_deleted() {
     replica.collect(layer);
     replica.run(Command::TrimTimes(TrimTimes { to_ms: u64::MAX })).unwrap();
     assert!(replica.count(Family::Times) <= 3);
-    let now = replica.state.time().unix_ms;
-    assert_eq!(replica.value_at("a", Revision::Time(now)), Ok(Some("9".into())));
+    let now = replica.state.time().unix;
+    assert_eq!(replica.value_at("a", Revision::Time(now.as_millis())), Ok(Some("9".into())));
     assert_eq!(replica.value_at("a", Revision::Time(FOUNDED_MS)), Err(Code::BelowGcHorizon));
 }
 
@@ -206,7 +206,9 @@ fn complete(versions: &[Version]) -> KeyVersions {
 fn seen(versions: &[Version], deletions: &[u64], index: u64, time: u64) -> Option<u64> {
     let version = versions.iter().find(|version| version.index <= index)?;
     let is_deleted = version.is_tombstone
-        || version.expires.is_some_and(|deadline| deadline.has_passed(CommitTime::new(time)))
+        || version.expires.is_some_and(|deadline| {
+            deadline.has_passed(CommitTime::new(UnixTime::from_millis(time)))
+        })
         || deletions.iter().any(|deletion| *deletion > version.index && *deletion <= index);
     (!is_deleted).then_some(version.index)
 }
@@ -227,7 +229,7 @@ proptest! {
             index += gap;
             let expires = if *is_value { *expires } else { None };
             let expires = expires.map(|ms| RunningTime { ms, assumed_ahead_ms: 0 });
-            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new(), stamp: Stamp { visible: Visible::AtOnce, unix_ms: 1 } }
+            Version { index, bytes: 1, type_bytes: 0, is_tombstone: !is_value, expires, chunks: Vec::new(), stamp: Stamp { visible: Visible::AtOnce, unix_time: UnixTime::from_millis(1) } }
         }).collect();
         versions.reverse();
         let taken: Vec<u64> = versions.iter().map(|version| version.index).collect();
@@ -238,7 +240,7 @@ proptest! {
         let retained: Vec<u64> =
             retained.into_iter().filter(|index| closed_at.is_none_or(|at| *index < at)).collect();
         // Commit times are the indexes.
-        let commit = |index: &u64| Commit { index: *index, time: CommitTime::new(*index) };
+        let commit = |index: &u64| Commit { index: *index, time: CommitTime::new(UnixTime::from_millis(*index)) };
         let rules = GcRules {
             horizon: commit(&horizon),
             retained: retained.iter().map(commit).collect(),

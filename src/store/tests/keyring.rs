@@ -1,5 +1,7 @@
 //! Rotations of the certificate authority, and their races with nodes that join and leave.
 
+use std::time::Duration;
+
 use ratoon_core::FEATURES;
 use ratoon_model::types::{JoinKeys, Keyring};
 use ratoon_store::State;
@@ -14,7 +16,7 @@ fn rotation(replica: &Replica) -> Command {
 fn create_token(replica: &mut Replica) {
     let secret_hash = [1; 32];
     let host = String::new();
-    replica.run(Command::create_token(secret_hash, 1000, false, host)).unwrap();
+    replica.run(Command::create_token(secret_hash, Duration::from_secs(1), false, host)).unwrap();
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use ratoon_core::FEATURES;
 use ratoon_model::codec::encode_entry;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::tables::PRIORITIES;
 use ratoon_store::{State, read};
 use ratoon_testkit::*;
@@ -28,8 +29,12 @@ fn adding_a_learner_pins_the_log_from_the_entry_that_adds_it() {
     replica.clock_ms += 8;
     let outcome = replica.conf_change(Command::add_learner(TWO), members(&[1], &[2]));
     assert!(outcome.pins_changed);
-    let pin =
-        Pin { receiver: TWO, index: outcome.index, snapshot: None, renewed_ms: FOUNDED_MS + 8 };
+    let pin = Pin {
+        receiver: TWO,
+        index: outcome.index,
+        snapshot: None,
+        renewed_at: ClusterTime::from_millis(FOUNDED_MS + 8),
+    };
     assert_eq!(replica.state.pins(), std::slice::from_ref(&pin));
     let loaded = State::load(&replica.view(), FEATURES).unwrap();
     assert_eq!(loaded.pins(), [pin]);
@@ -93,7 +98,7 @@ fn a_conf_change_without_a_command_is_stored_sorted() {
 #[test]
 fn the_conf_state_is_stored_even_if_the_command_is_invalid() {
     let garbage = Bytes::from_static(b"\xff\xff");
-    for context in [encode_entry(FOUNDED_MS, &garbage), garbage] {
+    for context in [encode_entry(ClusterTime::from_millis(FOUNDED_MS), &garbage), garbage] {
         let mut replica = Replica::new();
         let conf_state = members(&[1], &[5]);
         let outcome = replica.apply(Payload::ConfChange { context, conf_state }).unwrap();
@@ -143,7 +148,7 @@ fn a_pin_moves_back_only_for_another_snapshot() {
         replica.run(set_pin(index, snapshot)).unwrap();
         let pin = replica.state.pins()[0].clone();
         assert_eq!((pin.index, pin.snapshot), expected);
-        assert_eq!(pin.renewed_ms, replica.clock_ms);
+        assert_eq!(pin.renewed_at, ClusterTime::from_millis(replica.clock_ms));
     }
     assert_eq!(State::load(&replica.view(), FEATURES).unwrap().pins(), replica.state.pins());
 }

@@ -1,15 +1,18 @@
 //! Join tokens and enrollment.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::Family;
-use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MS_MAX, TOKENS_MAX};
-use ratoon_model::types::JoinKeys;
+use ratoon_model::limits::{ADDRESS_BYTES_MAX, NODES_MAX, TOKEN_TTL_MAX, TOKENS_MAX};
+use ratoon_model::types::{ClusterTime, JoinKeys, UnixTime};
 use ratoon_store::cluster::tokens::TOKENS_REMEMBERED_MAX;
 use ratoon_store::stored::{self, Token};
 use ratoon_store::tables::JOIN_TOKENS;
 use ratoon_testkit::*;
 
 fn create(replica: &mut Replica, hash: [u8; 32], ttl_ms: u64) -> Result<EncodedResponse, Failure> {
-    replica.run(Command::create_token(hash, ttl_ms, false, String::new()))
+    replica.run(Command::create_token(hash, Duration::from_millis(ttl_ms), false, String::new()))
 }
 
 fn redeem(replica: &mut Replica, hash: [u8; 32], host: &str) -> Result<EncodedResponse, Failure> {
@@ -55,7 +58,7 @@ fn a_join_whose_answer_was_lost_can_be_repeated_with_the_same_key() {
 #[test]
 fn a_learner_token_marks_the_node() {
     let mut replica = Replica::new();
-    let create = Command::create_token([1; 32], 1, true, String::new());
+    let create = Command::create_token([1; 32], Duration::from_millis(1), true, String::new());
     replica.run(create).unwrap();
     redeem(&mut replica, [1; 32], "two").unwrap();
     assert!(replica.state.nodes()[1].learner);
@@ -76,9 +79,12 @@ fn tokens_expire_by_commit_time() {
 #[test]
 fn the_time_to_live_of_a_token_is_checked() {
     let mut replica = Replica::new();
-    assert_refused(create(&mut replica, [1; 32], TOKEN_TTL_MS_MAX + 1), Code::InvalidArgument);
+    assert_refused(
+        create(&mut replica, [1; 32], milliseconds(TOKEN_TTL_MAX) + 1),
+        Code::InvalidArgument,
+    );
     assert_refused(create(&mut replica, [1; 32], 0), Code::InvalidArgument);
-    create(&mut replica, [1; 32], TOKEN_TTL_MS_MAX).unwrap();
+    create(&mut replica, [1; 32], milliseconds(TOKEN_TTL_MAX)).unwrap();
     assert_refused(create(&mut replica, [1; 32], 1000), Code::AlreadyExists);
 }
 
@@ -104,7 +110,7 @@ fn usable_tokens_are_limited_and_expired_ones_do_not_count() {
     create(&mut replica, [2; 32], 1000).unwrap();
     assert_refused(redeem(&mut replica, numbered(5), "x"), Code::TokenExpired);
     // Expired tokens are deleted after a long time.
-    replica.clock_ms += TOKEN_TTL_MS_MAX;
+    replica.clock_ms += milliseconds(TOKEN_TTL_MAX);
     create(&mut replica, [3; 32], 1000).unwrap();
     assert_refused(redeem(&mut replica, numbered(5), "x"), Code::TokenUnknown);
     assert_refused(redeem(&mut replica, numbered(0), "x"), Code::TokenUnknown);
@@ -117,8 +123,8 @@ fn the_total_number_of_tokens_is_limited() {
         replica.clock_ms += 1;
         let expires_ms = replica.clock_ms;
         let row = Token {
-            expires_ms,
-            expires_unix_ms: expires_ms,
+            expires: ClusterTime::from_millis(expires_ms),
+            expires_at: UnixTime::from_millis(expires_ms),
             learner: false,
             used_by: None,
             host: String::new(),

@@ -89,8 +89,7 @@ pub fn audit(tx: &mut Transaction<'_>, audit: Audit) -> Result<(), StateError> {
     let key = ([part.tag()], client.clone());
     let share = AUDIT_SHARES.get(tx, &key)?.unwrap_or(AuditShare { entries: 0, from: tx.index() });
     AUDIT_SHARES.put(tx, &key, &AuditShare { entries: share.entries + 1, ..share });
-    let entry =
-        AuditEntry { unix_ms: tx.time().unix_ms, client, action: action.to_owned(), object };
+    let entry = AuditEntry { unix_time: tx.time().unix, client, action: action.to_owned(), object };
     part.table().put(tx, &tx.index(), &entry);
     Ok(())
 }

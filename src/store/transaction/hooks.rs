@@ -7,12 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use ratoon_api::files::ChunkRef;
 use ratoon_model::kv::View;
 use ratoon_model::pack::PackId;
 use ratoon_model::types::{
-    CollectionId, CollectionName, Command, CommitTime, Index, Name, NodeId, Register, Scope, Write,
+    ClusterTime, CollectionId, CollectionName, Command, CommitTime, Index, Name, NodeId, Register,
+    Scope, Write,
 };
 
 use super::Transaction;
@@ -85,7 +87,7 @@ pub enum Event<'a> {
     /// long. The feature `mirrors` announces it.
     HeldAtSource {
         collection: &'a CollectionName,
-        left_ms: u64,
+        left: Duration,
     },
     /// A copy begins to accept writes instead of its source, which has reported this fencing token.
     /// The feature `mirrors` announces it.
@@ -221,18 +223,18 @@ pub trait Feature: Sync {
     }
 
     /// For how long clients still hold something in a collection, unless they renew it.
-    fn held_for_ms(
+    fn held_for(
         &self,
         _view: &dyn View,
         _collection: &CollectionName,
         _now: CommitTime,
-    ) -> Result<Option<u64>, StateError> {
+    ) -> Result<Option<Duration>, StateError> {
         Ok(None)
     }
 
     /// The monotonic time up to which the feature has copied all packs that it needs.
-    fn copied_up_to_ms(&self, _view: &dyn View, now: CommitTime) -> Result<u64, StateError> {
-        Ok(now.monotonic_ms)
+    fn copied_up_to(&self, _view: &dyn View, now: CommitTime) -> Result<ClusterTime, StateError> {
+        Ok(now.monotonic)
     }
 }
 

@@ -81,7 +81,7 @@ impl<'a> Transaction<'a> {
     /// not contain yet. A duration before now becomes a time, and a time since the previous entry
     /// becomes the index of that entry.
     pub fn earlier(&self, revision: &Revision) -> Result<Revision, StateError> {
-        let now_unix_ms = self.time().unix_ms;
+        let now_unix_ms = self.time().unix.as_millis();
         let unix_ms = match revision {
             Revision::Time(time) if *time <= now_unix_ms => *time,
             Revision::Ago(ms) => now_unix_ms.saturating_sub(*ms),
@@ -92,7 +92,7 @@ impl<'a> Transaction<'a> {
             other => return Ok(other.clone()),
         };
         let previous = APPLIED.read(&self.rows)?;
-        if unix_ms >= previous.time.unix_ms {
+        if unix_ms >= previous.time.unix.as_millis() {
             return Ok(Revision::Index(previous.index));
         }
         Ok(Revision::Time(unix_ms))

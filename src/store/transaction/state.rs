@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_model::proto::internal::v1::ChainMark;
 use ratoon_model::types::{
@@ -63,8 +64,8 @@ impl State {
     }
 
     /// How far the time of day has stepped forward without a confirmation.
-    pub fn clock_unconfirmed_ms(&self) -> u64 {
-        self.applied.clock.unconfirmed_ms()
+    pub fn clock_unconfirmed(&self) -> Duration {
+        self.applied.clock.unconfirmed()
     }
 
     pub fn register(&self) -> &Arc<Register> {

@@ -6,9 +6,10 @@
 //! client, by commit time, and refuses the writes of a client that is too far ahead of its rate.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use ratoon_api::limits::KIB;
-use ratoon_model::types::{Code, Failure};
+use ratoon_model::types::{ClusterTime, Code, Failure};
 
 use super::Transaction;
 use super::plan::Plan;
@@ -16,7 +17,7 @@ use super::plan::Plan;
 /// Rate at which the writes of one client may read and parse old values: 250 MiB/s.
 const WORK_BYTES_PER_MS: usize = 256 * KIB;
 /// The burst allowance: how far a client may be ahead of that rate.
-const WORK_AHEAD_MS_MAX: u64 = 1_000;
+const WORK_AHEAD_MAX: Duration = Duration::from_secs(1);
 
 /// Counts the bytes of stored data that a command reads and parses. Reads add to it, too, so it
 /// needs only a shared reference.
@@ -34,7 +35,7 @@ impl WorkBytes {
 }
 
 pub fn require_work_left(tx: &Transaction<'_>, plan: &Plan) -> Result<(), Failure> {
-    if !plan.rules.is_metered || busy_until_ms(tx) - tx.time().monotonic_ms <= WORK_AHEAD_MS_MAX {
+    if !plan.rules.is_metered || busy_until(tx) - tx.time().monotonic <= WORK_AHEAD_MAX {
         return Ok(());
     }
     let message = format!("the writes of the client {} read too much old data", tx.client_name());
@@ -48,16 +49,16 @@ pub fn charge_work(tx: &mut Transaction<'_>, request_bytes: usize) {
         return;
     }
     let client = tx.client_name().to_owned();
-    let now_ms = tx.time().monotonic_ms;
-    let until_ms = busy_until_ms(tx).saturating_add(cost_ms);
-    let busy = &mut tx.state.counters.busy_until_ms;
-    busy.retain(|(other, until_ms)| *other != client && *until_ms > now_ms);
-    busy.push((client, until_ms));
+    let now = tx.time().monotonic;
+    let until = busy_until(tx) + Duration::from_millis(cost_ms);
+    let busy = &mut tx.state.counters.busy_until;
+    busy.retain(|(other, until)| *other != client && *until > now);
+    busy.push((client, until));
 }
 
 /// The monotonic time until which the client's rate limit is used up; never earlier than now.
-fn busy_until_ms(tx: &Transaction<'_>) -> u64 {
-    let mut busy = tx.state.counters.busy_until_ms.iter();
+fn busy_until(tx: &Transaction<'_>) -> ClusterTime {
+    let mut busy = tx.state.counters.busy_until.iter();
     let own = busy.find(|(client, _)| client == tx.client_name());
-    own.map_or(0, |(_, until_ms)| *until_ms).max(tx.time().monotonic_ms)
+    own.map_or(ClusterTime::ZERO, |(_, until)| *until).max(tx.time().monotonic)
 }

@@ -45,7 +45,7 @@ use super::transaction::Transaction;
 use crate::tables::{ARRIVALS, PUBLICATIONS, WATERMARKS, WINDOWS};
 
 pub use publications::{DeletedRows, Publications, Published, adoption};
-pub use times::arrival_unix_ms;
+pub use times::arrival_time;
 pub use watermarks::{
     next_watermark, oldest_readable, require_idle, require_thawed, watermark_at, watermark_by_time,
 };

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use ratoon_model::kv::View;
-use ratoon_model::types::{Index, LayerId};
+use ratoon_model::types::{Index, LayerId, UnixTime};
 
 use crate::error::StateError;
 use crate::stored::{Layer, Publication, Stamp, Visible};
@@ -29,7 +29,7 @@ const ADOPTION: Index = 0;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Published {
     pub index: Index,
-    pub unix_ms: u64,
+    pub unix_time: UnixTime,
 }
 
 /// Finds out when rows were published. Reads each publication once.
@@ -47,14 +47,14 @@ impl Published {
     pub fn stamp_of_copy(self, version: Index) -> Stamp {
         let visible =
             if self.index == version { Visible::AtOnce } else { Visible::From(self.index) };
-        Stamp { visible, unix_ms: self.unix_ms }
+        Stamp { visible, unix_time: self.unix_time }
     }
 }
 
 impl Publication {
     /// The index and time of the publication; None while its rows are still staged.
     fn published(self) -> Option<Published> {
-        self.index.map(|index| Published { index, unix_ms: self.unix_ms })
+        self.index.map(|index| Published { index, unix_time: self.unix_time })
     }
 
     /// Whether a row with this stored version belongs to the publication. The id alone is
@@ -77,19 +77,19 @@ impl<'a> Publications<'a> {
         nearer: impl IntoIterator<Item = LayerId>,
         layer: LayerId,
         version: Index,
-        Stamp { visible, unix_ms }: Stamp,
+        Stamp { visible, unix_time }: Stamp,
     ) -> Result<Published, StateError> {
         if let Some(adopted) = self.adoption_among(nearer)? {
             return Ok(adopted);
         }
-        let as_stored = Published { index: version, unix_ms };
+        let as_stored = Published { index: version, unix_time };
         match visible {
             Visible::AtOnce => Ok(as_stored),
-            Visible::From(index) => Ok(Published { index, unix_ms }),
+            Visible::From(index) => Ok(Published { index, unix_time }),
             Visible::With(id) => {
                 let publication = self.find(layer, id)?.filter(|found| found.includes(version));
                 let published = publication.and_then(Publication::published).unwrap_or(as_stored);
-                Ok(Published { unix_ms: published.unix_ms.max(unix_ms), ..published })
+                Ok(Published { unix_time: published.unix_time.max(unix_time), ..published })
             }
         }
     }
@@ -177,7 +177,7 @@ pub(crate) fn complete_publication(
         return Ok(());
     }
     publication.index = Some(tx.index());
-    publication.unix_ms = tx.time().unix_ms;
+    publication.unix_time = tx.time().unix;
     PUBLICATIONS.put(tx, &key, &publication);
     Ok(())
 }
@@ -204,9 +204,9 @@ pub fn leave_publications(
 pub fn put_adoption(
     tx: &mut Transaction<'_>,
     layer: LayerId,
-    Published { index, unix_ms }: Published,
+    Published { index, unix_time }: Published,
 ) {
-    let adoption = Publication { index: Some(index), unix_ms, ..Publication::default() };
+    let adoption = Publication { index: Some(index), unix_time, ..Publication::default() };
     PUBLICATIONS.put(tx, &adoption_key(layer), &adoption);
 }
 

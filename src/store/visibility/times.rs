@@ -11,8 +11,11 @@
 //! The third time is kept for each key. One floor for the whole cluster would let a clock that was
 //! once years ahead skew the times of all later keys.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::types::{Index, LayerId};
+use ratoon_model::types::{Index, LayerId, UnixTime};
 
 use super::Published;
 use crate::commits::last_commit;
@@ -22,17 +25,21 @@ use crate::tables::ARRIVALS;
 use crate::transaction::Transaction;
 
 /// The resolution of dates in HTTP.
-const SECOND_MS: u64 = 1_000;
+const SECOND: Duration = Duration::from_secs(1);
 /// The period in which a modification time that is ahead of the clock gains at most one second. So
 /// caches still see changes, and the clock catches up however often the key is written.
-const SLEW_PERIOD_MS: u64 = 2 * SECOND_MS;
+const SLEW_PERIOD_MS: u64 = 2 * milliseconds(SECOND);
 
 /// When a record with this published version arrived under its current name. 0: it was written
 /// there.
-pub fn arrival_unix_ms(view: &dyn View, layer: LayerId, version: Index) -> Result<u64, StateError> {
+pub fn arrival_time(
+    view: &dyn View,
+    layer: LayerId,
+    version: Index,
+) -> Result<UnixTime, StateError> {
     match ARRIVALS.get(view, &layer)? {
-        Some(arrival) if version <= arrival.index => Ok(arrival.unix_ms),
-        _ => Ok(0),
+        Some(arrival) if version <= arrival.index => Ok(arrival.unix_time),
+        _ => Ok(UnixTime::ZERO),
     }
 }
 
@@ -43,34 +50,35 @@ pub fn stamp(
     visible: Visible,
     replaced: Option<Published>,
 ) -> Result<Stamp, StateError> {
-    let unix_ms = match replaced {
+    let unix_time = match replaced {
         Some(replaced) => time_after(tx, layer, replaced)?,
-        None => tx.time().unix_ms,
+        None => tx.time().unix,
     };
-    Ok(Stamp { visible, unix_ms })
+    Ok(Stamp { visible, unix_time })
 }
 
 fn time_after(
     tx: &Transaction<'_>,
     layer: LayerId,
     replaced: Published,
-) -> Result<u64, StateError> {
+) -> Result<UnixTime, StateError> {
     let now = tx.time();
-    let arrived_ms = arrival_unix_ms(tx, layer, replaced.index)?;
-    let shown_ms = replaced.unix_ms.max(arrived_ms);
-    if shown_ms <= now.unix_ms {
-        return Ok(now.unix_ms);
+    let arrived = arrival_time(tx, layer, replaced.index)?;
+    let shown = replaced.unix_time.max(arrived);
+    if shown <= now.unix {
+        return Ok(now.unix);
     }
-    let period_began_ms = now.monotonic_ms - now.monotonic_ms % SLEW_PERIOD_MS;
-    let before_period = last_commit(tx, period_began_ms.saturating_sub(1))?;
+    let period_began =
+        now.monotonic - Duration::from_millis(now.monotonic.as_millis() % SLEW_PERIOD_MS);
+    let before_period = last_commit(tx, period_began - Duration::from_millis(1))?;
     let is_first_in_period = before_period.is_some_and(|last| replaced.index <= last.index);
-    Ok(if is_first_in_period { shown_ms.saturating_add(SECOND_MS) } else { shown_ms })
+    Ok(if is_first_in_period { shown + SECOND } else { shown })
 }
 
 /// Records that the records of a layer appear under another name in this entry.
 pub fn put_arrival(tx: &mut Transaction<'_>, layer: LayerId) -> Result<(), StateError> {
-    let last_ms = ARRIVALS.get(tx, &layer)?.map_or(0, |last| last.unix_ms);
-    let arrival = Arrival { index: tx.index(), unix_ms: tx.time().unix_ms.max(last_ms) };
+    let last_arrival = ARRIVALS.get(tx, &layer)?.map_or(UnixTime::ZERO, |last| last.unix_time);
+    let arrival = Arrival { index: tx.index(), unix_time: tx.time().unix.max(last_arrival) };
     ARRIVALS.put(tx, &layer, &arrival);
     Ok(())
 }

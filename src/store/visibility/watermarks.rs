@@ -19,7 +19,7 @@
 //! sees only the versions up to 10. The row of a thaw has no time.
 
 use ratoon_model::kv::View;
-use ratoon_model::types::{Code, CollectionName, Failure, Index, LayerId};
+use ratoon_model::types::{Code, CollectionName, Failure, Index, LayerId, UnixTime};
 
 use crate::error::StateError;
 use crate::stored::{Commit, FreezeReason, Frozen, Layer, Watermark};
@@ -81,13 +81,13 @@ pub fn oldest_readable(view: &dyn View, id: LayerId, layer: &Layer) -> Result<Co
     Ok(watermark_at(view, id, layer, layer.gc_horizon.index)?.unwrap_or(layer.gc_horizon))
 }
 
-/// The index of a mirror's newest watermark whose time is at most `unix_ms`. The watermarks of a
+/// The index of a mirror's newest watermark whose time is at most `unix_time`. The watermarks of a
 /// mirror carry the time of its source cluster.
 pub fn watermark_by_time(
     view: &dyn View,
     id: LayerId,
     layer: &Layer,
-    unix_ms: u64,
+    unix_time: UnixTime,
 ) -> Result<Option<Index>, StateError> {
     let Some(Frozen { reason: FreezeReason::Mirror, watermark, .. }) = layer.frozen else {
         return Ok(None);
@@ -99,7 +99,7 @@ pub fn watermark_by_time(
     while low < high {
         let middle = low + (high - low) / 2;
         match watermark_at(view, id, layer, middle)? {
-            Some(watermark) if watermark.time.unix_ms > unix_ms => high = watermark.index,
+            Some(watermark) if watermark.time.unix > unix_time => high = watermark.index,
             watermark => {
                 low = middle + 1;
                 found = watermark.map(|watermark| watermark.index);

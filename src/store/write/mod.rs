@@ -9,6 +9,7 @@ mod patch;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use increment::add_to;
@@ -313,15 +314,15 @@ pub fn deadline(tx: &Transaction<'_>, expiry: Expiry) -> Result<Option<RunningTi
     let ttl_ms = match expiry {
         Expiry::Never => return Ok(None),
         Expiry::AfterMs(ms) => Some(ms),
-        Expiry::AtUnixMs(time) => time.checked_sub(now.unix_ms),
+        Expiry::AtUnixMs(time) => time.checked_sub(now.unix.as_millis()),
     };
     let invalid = |message: String| Failure::new(Code::InvalidArgument, message);
     match ttl_ms {
-        Some(ttl_ms @ 1..=TTL_MS_MAX) => Ok(Some(now.deadline(ttl_ms))),
+        Some(ttl_ms @ 1..=TTL_MS_MAX) => Ok(Some(now.deadline(Duration::from_millis(ttl_ms)))),
         Some(0) | None => Err(invalid("the record would expire immediately".to_owned())
             .hint("check the clocks of client and cluster")),
         Some(_) => {
-            let longest = ShownDuration(TTL_MS_MAX);
+            let longest = ShownDuration(Duration::from_millis(TTL_MS_MAX));
             Err(invalid(format!("a record expires after at most {longest}"))
                 .hint("omit the expiry to keep the record forever"))
         }

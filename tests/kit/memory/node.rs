@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message;
 use ratoon_api::objects::Objects;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::FEATURES;
 use ratoon_jobs::host::{
     Clock, Disk, FileOptions, Host, JobOptions, JobState, PackSizes, Place, Priority, Remote,
@@ -31,7 +33,7 @@ use ratoon_model::storage::{
 };
 use ratoon_model::types::{
     Addresses, BackupTraffic, ClusterId, Code, CommitTime, Committed, Digest, Failure, Index,
-    Instant, Keyring, Node, NodeId, Now, Payload, RegisteredClient, Release,
+    Instant, Keyring, Node, NodeId, Now, Payload, RegisteredClient, Release, UnixTime,
 };
 use ratoon_raft::{Answer, ClientRequest, Input, Route, normal_entry};
 use ratoon_recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
@@ -93,7 +95,7 @@ impl Machine {
             cluster: ClusterId([cluster; 16]),
             node: Node { id: FOUNDER, addresses, learner: false, lacks_packs: false, priority: 0 },
             keyring: Keyring::of_node((FOUNDER, [cluster; 32])),
-            created_unix_ms: CREATED_UNIX_MS,
+            created_at: UnixTime::from_millis(CREATED_UNIX_MS),
             client: RegisteredClient::first([0; 32]),
             feature_level: Release::THIS.levels.highest,
         }
@@ -122,7 +124,7 @@ impl Machine {
         let Genesis { cluster, node, keyring, client, .. } = Machine::genesis(cluster);
         let identity = ClusterIdentity::New { cluster, administrator: client, keeps_stores: false };
         let view = db.view();
-        let epoch = epochs::first_index(read::applied(&*view)?, read::time(&*view)?.unix_ms);
+        let epoch = epochs::first_index(read::applied(&*view)?, read::time(&*view)?.unix);
         let new = NewEpoch {
             epoch,
             node,
@@ -184,8 +186,8 @@ impl Machine {
             options: JobOptions {
                 collect: StepSizes::default(),
                 files: FileOptions {
-                    upload_ms: 60_000,
-                    grace_ms: 20_000,
+                    upload_ttl: Duration::from_mins(1),
+                    grace: Duration::from_secs(20),
                     packs: PackSizes {
                         page: 4,
                         searched_rows: 5,
@@ -199,7 +201,11 @@ impl Machine {
                     range_bytes: 16_384,
                     ..RangeOptions::default()
                 },
-                scrub: ScrubOptions { every_ms: 0, bytes_per_second: 1 << 20, range_bytes: 4_096 },
+                scrub: ScrubOptions {
+                    every: Duration::ZERO,
+                    bytes_per_second: 1 << 20,
+                    range_bytes: 4_096,
+                },
             },
             jobs: JobState::new(ratoon_core::SERVICES),
             logger: Logger::root(slog::Discard, slog::o!()),
@@ -244,7 +250,7 @@ impl MemoryHost {
                 .ok_or_else(|| Failure::new(Code::Unavailable, "no leader"))?
                 .commit(request);
         }
-        let entry = encode_entry(self.now().monotonic_ms, request);
+        let entry = encode_entry(self.now().monotonic, request);
         for other in present.iter().filter(|member| member.id != self.id) {
             // The other node gives the same response, or reveals its corruption to the test.
             let _answer = other.apply(entry.clone());
@@ -286,13 +292,9 @@ impl MemoryHost {
             metadata: manifest::metadata(state.conf_state()),
             chunk_bytes: CHUNK_BYTES_MIN,
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
-            created_unix_ms: self.now().unix_ms,
+            created_at: self.now().unix,
         };
-        let stored = self.snapshots.insert(
-            &manifest,
-            vec![content],
-            Instant::from_millis(self.elapsed_ms()),
-        );
+        let stored = self.snapshots.insert(&manifest, vec![content], self.instant());
         stored.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         Ok(Answer::Snapshot(manifest.index))
     }
@@ -302,11 +304,14 @@ impl MemoryHost {
 impl Clock for MemoryHost {
     fn local_time(&self) -> Now {
         let monotonic_ms = self.machine.executor.now_us() / 1_000;
-        Now { monotonic_ms, unix_ms: self.began.unix_ms + monotonic_ms }
+        Now {
+            instant: Instant::from_millis(monotonic_ms),
+            unix: self.began.unix + Duration::from_millis(monotonic_ms),
+        }
     }
 
-    async fn sleep(&self, ms: u64) {
-        self.machine.executor.sleep(ms.saturating_mul(1_000)).await;
+    async fn sleep(&self, duration: Duration) {
+        self.machine.executor.sleep(milliseconds(duration).saturating_mul(1_000)).await;
     }
 }
 
@@ -325,7 +330,7 @@ impl Host for MemoryHost {
     }
 
     fn now(&self) -> CommitTime {
-        self.began.after(self.elapsed_ms())
+        self.began.after(self.instant() - Instant::ZERO)
     }
 
     async fn status(&self) -> v1::NodeStatus {
@@ -420,7 +425,7 @@ impl Host for MemoryHost {
 
     async fn call(&self, node: NodeId, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
         if let round_trip_ms @ 1.. = self.round_trip_ms.load(Ordering::Relaxed) {
-            self.sleep(round_trip_ms).await;
+            self.sleep(Duration::from_millis(round_trip_ms)).await;
         }
         ratoon_integrity::answer(&self.reach(node)?.host(), call).await
     }
@@ -431,7 +436,8 @@ impl Host for MemoryHost {
         call: &RangeCall,
         on_arrival: &(dyn Fn(usize) + Sync),
     ) -> Result<RangeAnswer, Failure> {
-        self.sleep(self.reach(node)?.range_delay_ms.load(Ordering::Relaxed)).await;
+        self.sleep(Duration::from_millis(self.reach(node)?.range_delay_ms.load(Ordering::Relaxed)))
+            .await;
         let answer = ratoon_jobs::ranges::answer(&self.reach(node)?.live, call)?;
         on_arrival(answer.encoded_len());
         Ok(answer)

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use ratoon_client::Profile;
 use ratoon_model::proto::v1;
-use ratoon_model::types::{ClusterId, Code, JoinToken, Name};
+use ratoon_model::types::{ClusterId, Code, JoinToken, Name, UnixTime};
 use ratoon_net::{CertificateAuthority, Channel, Identity, NetError, PrivateKey};
 use serde_json::Value;
 
@@ -81,8 +81,10 @@ async fn check_clients(cluster: &Cluster, other: &Cluster, ours: ClusterId) {
     let key = PrivateKey::generate().unwrap();
     let admin = Name::parse("client", "admin").unwrap();
     let forged = CertificateAuthority::create(&Identity::first(ours).unwrap()).unwrap();
-    let forged =
-        (forged.issue_client(&admin, &key.public(), 0).unwrap().certificate_pem, key.pem());
+    let forged = (
+        forged.issue_client(&admin, &key.public(), UnixTime::ZERO).unwrap().certificate_pem,
+        key.pem(),
+    );
     for pair in [(of_other.certificate_pem, of_other.key_pem), forged] {
         let result = Api::with(cluster, 1, Some(pair)).records().get(get()).await;
         refused("a foreign certificate", Code::Unauthenticated, result);

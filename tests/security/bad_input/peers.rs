@@ -15,7 +15,8 @@ use ratoon_model::proto::internal::v1::{
     peer_request,
 };
 use ratoon_model::types::{
-    Action, Code, CollectionName, Command, Condition, NodeId, Request, Write, WriteBatch,
+    Action, ClusterTime, Code, CollectionName, Command, Condition, NodeId, Request, Write,
+    WriteBatch,
 };
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
 use ratoon_snapshot::proto::wire::{decode_pull_response, encode_pull_request};
@@ -191,7 +192,11 @@ async fn make_calls(connection: &Connection, is_leader: bool) {
         ("groups", Bytes::from(vec![0x0b; 100_000]), Code::InvalidArgument),
         ("a malformed command", propose(Bytes::from(vec![0xff; 100])), Code::InvalidArgument),
         ("millions of writes", propose(Bytes::from(many)), Code::BatchTooLarge),
-        ("an entry as a command", propose(encode_entry(7, b"x")), Code::InvalidArgument),
+        (
+            "an entry as a command",
+            propose(encode_entry(ClusterTime::from_millis(7), b"x")),
+            Code::InvalidArgument,
+        ),
         ("a key too long", propose(long_key), by_leader(Code::KeyTooLarge)),
         (
             "a membership change as a command",

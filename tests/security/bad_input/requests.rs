@@ -1,9 +1,10 @@
 //! Invalid requests of an authenticated client.
 
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::limits::{
     BATCH_WRITES_MAX, CONTENT_TYPE_BYTES_MAX, KEY_BYTES_MAX, MIB, SCAN_BOUND_BYTES_MAX,
-    TOKEN_TTL_MS_MAX, VALUE_BYTES_MAX,
+    TOKEN_TTL_MAX, VALUE_BYTES_MAX,
 };
 use ratoon_model::proto::v1::{self, condition, write};
 use ratoon_model::types::Code;
@@ -234,7 +235,8 @@ async fn check_administration(api: &Api, leader: u64) {
     refused("the leader", Code::MembershipRefused, cluster.remove_node(remove(leader)).await);
     let request = v1::TransferLeaderRequest { to: 99 };
     refused("an unknown voter", Code::MembershipRefused, cluster.transfer_leader(request).await);
-    let request = v1::CreateTokenRequest { ttl_ms: TOKEN_TTL_MS_MAX + 1, ..Default::default() };
+    let request =
+        v1::CreateTokenRequest { ttl_ms: milliseconds(TOKEN_TTL_MAX) + 1, ..Default::default() };
     refused("a long lifetime", Code::InvalidArgument, cluster.create_token(request).await);
 
     let mut snapshots = api.snapshots();

@@ -153,9 +153,12 @@ pub fn leftover(world: &World, site: Site) -> Result<Option<String>> {
     let view = cluster.reference().newest();
     let any_pack =
         |place: Arc<MemoryObjects>| place.content().keys().find_map(|name| PackId::from_name(name));
-    let now_ms = read::time(&*view)?.monotonic_ms;
+    let now = read::time(&*view)?.monotonic;
     let stays = |pack: PackId, place: &str| {
-        format!("the unreferenced pack {pack} stays at {place}, at the commit time {now_ms}")
+        format!(
+            "the unreferenced pack {pack} stays at {place}, at the commit time {}",
+            now.as_millis()
+        )
     };
     for node in state.nodes().into_iter().filter(|node| cluster.is_running(node.id)) {
         if let Some(pack) = any_pack(environment.packs(site, node.id)) {

@@ -7,6 +7,7 @@ mod losses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actors::namespace;
 use anyhow::{Result, ensure};
@@ -19,7 +20,7 @@ use ratoon_core::host::{Priority, Task};
 use ratoon_core::store::read;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
-use ratoon_model::types::{Command, Dependants, Digest, FileCommand, NodeId};
+use ratoon_model::types::{ClusterTime, Command, Dependants, Digest, FileCommand, NodeId};
 
 use super::{Features, Stage, Workload};
 use crate::cluster::Entry;
@@ -113,8 +114,10 @@ impl Files {
     /// Sends a command that adds a pack once more, when nodes may already have deleted the pack.
     fn add_late(&mut self, world: &mut World, site: Site) -> Result<()> {
         let cluster = &mut world.clusters[site];
-        let now_ms = read::time(&*cluster.reference().newest())?.monotonic_ms;
-        if let Some((add, _)) = self.added[site].take_if(|(_, deadline_ms)| *deadline_ms < now_ms) {
+        let now = read::time(&*cluster.reference().newest())?.monotonic;
+        if let Some((add, _)) =
+            self.added[site].take_if(|(_, deadline_ms)| *deadline_ms < now.as_millis())
+        {
             cluster.propose(add);
         }
         Ok(())
@@ -168,8 +171,8 @@ impl Files {
             return Ok(missing);
         }
         let reference = cluster.reference();
-        let deadline_ms = read::time(&*reference.newest())?.monotonic_ms + 2_000;
-        let id = PackId { deadline_ms, digest: Digest::of(b"orphan") };
+        let deadline_ms = read::time(&*reference.newest())?.monotonic + Duration::from_secs(2);
+        let id = PackId { deadline: deadline_ms, digest: Digest::of(b"orphan") };
         let voter = NodeId(reference.state().conf_state().voters[0]);
         world.environment.packs(0, voter).content().insert(id.to_string(), Bytes::new());
         self.orphaned_us = Some(world.now_us());
@@ -189,11 +192,14 @@ impl Workload for Files {
             let count = pack.holders.iter().filter(|holder| voters.contains(holder)).count();
             let is_durable = !pack.store.is_empty() || 2 * count > voters.len();
             ensure!(is_durable, "a pack is added without a majority");
-            let is_in_time = read::time(&*entry.state.view())?.monotonic_ms <= pack.deadline_ms;
+            let is_in_time = read::time(&*entry.state.view())?.monotonic
+                <= ClusterTime::from_millis(pack.deadline_ms);
             ensure!(is_in_time, "a pack is added after its deadline");
             // A duplicate entry may move chunks into a lost pack, which no upload can foresee.
-            self.losses[site]
-                .undo(PackId { deadline_ms: pack.deadline_ms, digest: Digest::of(&pack.index) });
+            self.losses[site].undo(PackId {
+                deadline: ClusterTime::from_millis(pack.deadline_ms),
+                digest: Digest::of(&pack.index),
+            });
             self.added[site]
                 .get_or_insert_with(|| (Command::File(command.clone()), pack.deadline_ms));
             if !add.replaces.is_empty() {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
+use ratoon_api::parse::milliseconds;
 use ratoon_core::features::branches::{self, Against, DiffOptions};
 use ratoon_core::features::mirrors;
 use ratoon_core::features::mirrors::messages::Page;
@@ -209,7 +210,7 @@ impl Oracle {
         cluster.past.push(now.clone());
         let time = read::time(view)?;
         cluster.clock_lag_ms =
-            cluster.clock_lag_ms.max(time.assumed_ms.saturating_sub(time.monotonic_ms));
+            cluster.clock_lag_ms.max(milliseconds(time.assumed - time.monotonic));
         let old_replication =
             std::mem::replace(&mut cluster.replication, replication.unwrap_or_default());
         let done = if entry.reply.is_ok() { own_command(entry) } else { None };
@@ -280,7 +281,7 @@ impl Oracle {
         if is_action(command, ReplicationAction::Drop) {
             self.clusters[at].dropped_at = read::applied(view)?;
         } else if !self.clusters[at].is_read_only {
-            self.clusters[at].frozen_unix_ms = read::time(view)?.unix_ms;
+            self.clusters[at].frozen_unix_ms = read::time(view)?.unix.as_millis();
         }
         let has_published = is_page
             && (replication.source_index != old.source_index || becomes(ReplicationState::Copied));

@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_history::random::Random;
-use ratoon_model::types::{Index, Keyring};
+use ratoon_model::types::{Index, Keyring, UnixTime};
 
 pub struct Client {
     /// The only authority that it trusts. The same authority has issued its certificate.
@@ -28,7 +28,9 @@ impl Client {
         if !self.trusts(node) {
             return Ok(());
         }
-        let issuer = node.accepted_issuer(now_unix_ms, |authority| self.authority == authority);
+        let issuer = node.accepted_issuer(UnixTime::from_millis(now_unix_ms), |authority| {
+            self.authority == authority
+        });
         if issuer.is_some() {
             let seen = self.epoch;
             let epoch = node.epoch();

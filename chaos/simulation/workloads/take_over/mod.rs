@@ -136,7 +136,7 @@ impl TakeOver {
             let Some(host) = world.clusters[site].some_host() else { continue };
             let keyring = host.live().register().keyring.clone();
             let epoch = client.epoch;
-            client.call(&keyring, host.local_time().unix_ms, &mut world.random)?;
+            client.call(&keyring, host.local_time().unix.as_millis(), &mut world.random)?;
             if client.epoch > epoch {
                 world.environment.lock().figures.clients_moved += 1;
             }

@@ -1,5 +1,7 @@
 //! Fuzzes the decoding and the validation of requests.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_core::FEATURES;
 use ratoon_fuzz::{Target, round_trips};
@@ -43,7 +45,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("drop-namespace", Command::drop_namespace(namespace)),
         ("write", Command::write(WriteBatch { writes })),
         ("open-session", Command::OPEN_SESSION),
-        ("create-token", Command::create_token(secret_hash, 9, true, String::new())),
+        (
+            "create-token",
+            Command::create_token(secret_hash, Duration::from_millis(9), true, String::new()),
+        ),
         ("redeem-token", Command::redeem_token(secret_hash, addresses.clone(), Default::default())),
         ("set-node-addresses", Command::set_node_addresses(node, addresses)),
         ("add-learner", Command::add_learner(node)),

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
+use ratoon_model::types::{ClusterTime, UnixTime};
 use ratoon_store::RequestError;
 use ratoon_store::stored::*;
 
@@ -36,7 +37,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     let cluster = Cluster {
         gaps: vec![Gap { committed: 6, applied: 7, epoch: 9 }],
         id: [0xab; 16],
-        created_unix_ms: 5,
+        created_at: UnixTime::from_millis(5),
         keyring: vec![1, 2],
     };
     let raft = "a:1".to_owned();
@@ -48,16 +49,19 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
         index: 300,
         term: 2,
         chain: 7,
-        time: CommitTime::new(1_700_000_000_000),
+        time: CommitTime::new(UnixTime::from_millis(1_700_000_000_000)),
         clock: ClockSteps {
-            era_began_ms: 3,
+            era_began: ClusterTime::from_millis(3),
             behind_ms: 4,
-            unconfirmed: [UnconfirmedStep { by_ms: 5, since_ms: 6 }, UnconfirmedStep::default()],
+            unconfirmed: [
+                UnconfirmedStep { by_ms: 5, since: ClusterTime::from_millis(6) },
+                UnconfirmedStep::default(),
+            ],
         },
     };
     let token = Token {
-        expires_ms: 7,
-        expires_unix_ms: 8,
+        expires: ClusterTime::from_millis(7),
+        expires_at: UnixTime::from_millis(8),
         learner: false,
         used_by: Some(3),
         host: "h".into(),
@@ -65,24 +69,39 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     };
     let value =
         Record::Value { expires: Some(deadline), content_type: "text/plain", value: b"value" };
-    let stamp = Stamp { visible: Visible::AtOnce, unix_ms: 7 };
+    let stamp = Stamp { visible: Visible::AtOnce, unix_time: UnixTime::from_millis(7) };
     vec![
         ("applied", encode(&applied)),
         (
             "time",
-            encode(&TimeRow { index: 300, ahead_ms: -5, assumed_ahead_ms: 6, era_began_ms: 7 }),
+            encode(&TimeRow {
+                index: 300,
+                ahead_ms: -5,
+                assumed_ahead_ms: 6,
+                era_began: ClusterTime::from_millis(7),
+            }),
         ),
         ("conf-state", encode(&ConfState::from(&members))),
         ("cluster", encode(&cluster)),
         (
             "counters",
-            encode(&Counters { busy_until_ms: vec![("a".into(), 3)], ..Counters::default() }),
+            encode(&Counters {
+                busy_until: vec![("a".into(), ClusterTime::from_millis(3))],
+                ..Counters::default()
+            }),
         ),
         (
             "node",
             encode(&Node { raft, bulk, api, name, version: 5, learner: true, lacks_packs: false }),
         ),
-        ("pin", encode(&Pin { index: 9, snapshot: Some(([0x11; 32], 2)), renewed_ms: 7 })),
+        (
+            "pin",
+            encode(&Pin {
+                index: 9,
+                snapshot: Some(([0x11; 32], 2)),
+                renewed_at: ClusterTime::from_millis(7),
+            }),
+        ),
         ("token", encode(&token)),
         ("session", session(Outcome::Succeeded(vec![8, 7]))),
         ("session-failed", session(failed)),
@@ -98,18 +117,22 @@ fn row_examples_of_clients() -> Vec<(&'static str, Vec<u8>)> {
     let client_name = text("a");
     let action = text("b");
     let object = text("c");
-    let entry = AuditEntry { unix_ms: 5, client: client_name, action, object };
+    let entry =
+        AuditEntry { unix_time: UnixTime::from_millis(5), client: client_name, action, object };
     vec![("audit", encode(&entry)), ("client", encode(&client))]
 }
 
 fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
     let text = |text: &str| text.to_owned();
-    let origin = Origin { collection_id: 5, at: Commit { index: 11, time: CommitTime::new(2) } };
+    let origin = Origin {
+        collection_id: 5,
+        at: Commit { index: 11, time: CommitTime::new(UnixTime::from_millis(2)) },
+    };
     let descriptor = Descriptor {
         namespace: text("n"),
         name: text("c"),
         layer: 12,
-        created: Commit { index: 2, time: CommitTime::new(3) },
+        created: Commit { index: 2, time: CommitTime::new(UnixTime::from_millis(3)) },
         dropped: false,
         origin: Some(origin),
     };
@@ -135,11 +158,11 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
         ),
         ("descriptor", encode(&descriptor)),
         ("layer", encode(&layer_row())),
-        ("retention", encode(&Retention { time: CommitTime::new(7) })),
+        ("retention", encode(&Retention { time: CommitTime::new(UnixTime::from_millis(7)) })),
         (
             "tag",
             encode(&Tag {
-                at: Commit { index: 1, time: CommitTime::new(2) },
+                at: Commit { index: 1, time: CommitTime::new(UnixTime::from_millis(2)) },
                 layer: 3,
                 ..Tag::default()
             }),
@@ -172,8 +195,8 @@ fn layer_row() -> Layer {
         },
         counts: Counts { records: 1, bytes: 1 << 40, inexact: false },
         stored: LayerStored { versions: 2, bytes: 20, ..LayerStored::default() },
-        gc_horizon: Commit { index: 12, time: CommitTime::new(3) },
-        passed_ms: 42,
+        gc_horizon: Commit { index: 12, time: CommitTime::new(UnixTime::from_millis(3)) },
+        passed_at: ClusterTime::from_millis(42),
         pass: Some(Pass {
             lowest_retained: 11,
             next_key: b"k".to_vec(),

@@ -1,11 +1,14 @@
 //! Fuzz targets: keys, cursors, committed entries, and corrupt rows.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_core::FEATURES;
 use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 use ratoon_integrity::content_digest;
 use ratoon_model::codec::{encode_entry, encode_request};
 use ratoon_model::kv::Family;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::key::{change_row, split_change, split_version, version_row};
 use ratoon_store::{RequestError, State, StateError, read};
 use ratoon_testkit::*;
@@ -93,8 +96,11 @@ fn parse_log(mut input: &[u8]) -> Vec<Bytes> {
 fn logs() -> Vec<(&'static str, Vec<u8>)> {
     let entry = |session: Option<(u64, u64)>, command| {
         let session = session.map(|(session, sequence)| SessionSequence { session, sequence });
-        encode_entry(FOUNDED_MS + 5, &encode_request(&Request { session, client: None, command }))
-            .to_vec()
+        encode_entry(
+            ClusterTime::from_millis(FOUNDED_MS + 5),
+            &encode_request(&Request { session, client: None, command }),
+        )
+        .to_vec()
     };
     let plain = |command| entry(None, command);
     let writes = vec![put("a", "1"), delete("b"), write("c", Condition::Absent, put_action("3"))];
@@ -125,7 +131,12 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
         (
             "nodes",
             log_of(&[
-                plain(Command::create_token(secret_hash, 1_000, false, String::new())),
+                plain(Command::create_token(
+                    secret_hash,
+                    Duration::from_secs(1),
+                    false,
+                    String::new(),
+                )),
                 plain(Command::redeem_token(secret_hash, addresses("two"), join_keys())),
                 plain(Command::set_node_addresses(NodeId(2), addresses("x"))),
                 plain(pin),
@@ -141,7 +152,7 @@ fn logs() -> Vec<(&'static str, Vec<u8>)> {
                 plain(Command::step_clock(0, true)),
             ]),
         ),
-        ("empty", log_of(&[vec![], encode_entry(9, b"").to_vec()])),
+        ("empty", log_of(&[vec![], encode_entry(ClusterTime::from_millis(9), b"").to_vec()])),
     ]
 }
 

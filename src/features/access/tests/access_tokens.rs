@@ -1,5 +1,7 @@
 //! Access tokens: who creates them, and how long they last. `credentials.rs` revokes them.
 
+use std::time::Duration;
+
 use ratoon_core::FEATURES;
 use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
 use ratoon_store::State;
@@ -20,7 +22,9 @@ fn create_app() -> Command {
 fn with_token() -> Replica {
     let mut replica = Replica::with_collection();
     replica.run(create_app()).unwrap();
-    replica.run(Command::create_access_token(&token(0), TTL_MS, Vec::new())).unwrap();
+    replica
+        .run(Command::create_access_token(&token(0), Duration::from_millis(TTL_MS), Vec::new()))
+        .unwrap();
     replica
 }
 
@@ -53,7 +57,10 @@ fn a_client_creates_tokens_only_for_itself_and_expired_ones_do_not_count() {
     let app = replica.state.register().clients[&name("app")].clone();
     let mut create = |token: &BearerToken, passed_ms| {
         replica.clock_ms += passed_ms;
-        replica.run_as(&app, Command::create_access_token(token, TTL_MS, Vec::new()))
+        replica.run_as(
+            &app,
+            Command::create_access_token(token, Duration::from_millis(TTL_MS), Vec::new()),
+        )
     };
     assert_refused(
         create(&BearerToken { client: name("admin"), ..token(1) }, 0),

@@ -1,5 +1,7 @@
 //! Clients and their permissions, as they are checked when an entry is applied.
 
+use std::time::Duration;
+
 use ratoon_core::FEATURES;
 use ratoon_model::limits::SESSIONS_MAX;
 use ratoon_model::proto::v1;
@@ -265,7 +267,8 @@ fn the_tokens_of_an_administrator_end_with_its_key_or_its_permissions() {
         let mut replica = Replica::new();
         create(&mut replica, "bob", &["admin"]);
         for (client, secret_hash) in [("admin", [1; 32]), ("bob", [2; 32])] {
-            let token = Command::create_token(secret_hash, 1000, false, String::new());
+            let token =
+                Command::create_token(secret_hash, Duration::from_secs(1), false, String::new());
             run_as(&mut replica, client, token).unwrap();
         }
         replica.run(change).unwrap();
@@ -286,7 +289,12 @@ fn a_client_that_floods_the_audit_displaces_only_its_own_entries() {
             replica.state.counters.audited[0] = AUDIT_ENTRIES_MAX;
         }
         let token = BearerToken { client: name("flooder"), secret: [number; 20] };
-        replica.run_as(&flooder, Command::create_access_token(&token, 1, Vec::new())).unwrap();
+        replica
+            .run_as(
+                &flooder,
+                Command::create_access_token(&token, Duration::from_millis(1), Vec::new()),
+            )
+            .unwrap();
         indexes.push(replica.state.applied());
     }
     let audit = audit_log(&replica);

@@ -1,6 +1,7 @@
 //! Keys, access tokens and S3 keys: what a request with each may do, and what revokes it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use Kind::{Key, S3, Token};
 use ratoon_access::s3_keys;
@@ -11,6 +12,7 @@ use ratoon_model::limits::GRANTS_MAX;
 use ratoon_model::proto::internal::v1::S3Key;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::memory::MemoryState;
+use ratoon_model::types::UnixTime;
 use ratoon_replica::Live;
 use ratoon_store::State;
 use ratoon_testkit::*;
@@ -58,7 +60,9 @@ fn with_app() -> Replica {
     let mut replica = Replica::new();
     replica.run(Command::create_collection(collection("c"))).unwrap();
     replica.create_client("app", &["default=write"]);
-    replica.run(Command::create_access_token(&token(0), TTL_MS, Vec::new())).unwrap();
+    replica
+        .run(Command::create_access_token(&token(0), Duration::from_millis(TTL_MS), Vec::new()))
+        .unwrap();
     replica.run(set_s3_key("first")).unwrap();
     replica
 }
@@ -96,8 +100,8 @@ fn a_revoked_credential_begins_no_request_continues_none_and_commits_none() {
     let cases: [(Vec<Command>, &[Kind]); 9] = [
         (vec![revoke.into()], &[Token]),
         (vec![set_s3_key("second")], &[S3]),
-        (vec![rotate(0)], &[S3]),
-        (vec![rotate(u64::MAX)], &[]),
+        (vec![rotate(UnixTime::ZERO)], &[S3]),
+        (vec![rotate(UnixTime::MAX)], &[]),
         (vec![set_disabled(true)], &ALL),
         (vec![set_disabled(true), set_disabled(false)], &[Token, S3]),
         (vec![renew(1)], &ALL),
@@ -218,7 +222,11 @@ fn invitations_are_independent_of_the_grants_and_end_with_the_guest() {
 #[test]
 fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() {
     let mut replica = with_app();
-    let create = Command::create_access_token(&token(1), TTL_MS, vec!["*=read".into()]);
+    let create = Command::create_access_token(
+        &token(1),
+        Duration::from_millis(TTL_MS),
+        vec!["*=read".into()],
+    );
 
     replica.run(create).unwrap();
     replica.run(clone_for("pr", &["app=own"])).unwrap();
@@ -228,7 +236,8 @@ fn a_restricted_token_permits_only_what_its_grants_and_its_client_both_permit() 
     assert!(request.has(&name("default"), Permission::Read));
     assert!(request.has(&name("pr"), Permission::Read));
     assert!(!request.has(&name("other"), Permission::Read));
-    let escalate = Command::create_access_token(&token(2), TTL_MS, Vec::new());
+    let escalate =
+        Command::create_access_token(&token(2), Duration::from_millis(TTL_MS), Vec::new());
     for command in [put_to("c", "k", "1"), put_to("pr/c", "k", "1"), escalate] {
         assert_refused(replica.run_as(&request, command), Code::PermissionDenied);
     }
@@ -250,7 +259,13 @@ fn an_s3_request_reads_no_invitations_from_the_disk() {
 #[test]
 fn a_restricted_token_revokes_itself_but_no_other_token() {
     let mut replica = with_app();
-    replica.run(Command::create_access_token(&token(1), TTL_MS, vec!["*=read".into()])).unwrap();
+    replica
+        .run(Command::create_access_token(
+            &token(1),
+            Duration::from_millis(TTL_MS),
+            vec!["*=read".into()],
+        ))
+        .unwrap();
     let bearer = replica.state.register().bearer(&token(1), replica.state.time()).unwrap();
     let revoke = |number| v1::RevokeAccessTokenRequest {
         client: "app".into(),

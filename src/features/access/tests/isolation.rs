@@ -1,5 +1,7 @@
 //! A client with only `read` or `write` stops nobody else, and leaves nothing behind.
 
+use std::time::Duration;
+
 use ratoon_access::tables::ACCESS_TOKENS;
 use ratoon_branches::merge::messages::merge::Phase;
 use ratoon_branches::tables::MERGES;
@@ -9,6 +11,7 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::RANGES_PER_LAYER_MAX;
 use ratoon_model::proto::internal::v1::CreateAccessToken;
 use ratoon_model::proto::v1;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::key::Expiring;
 use ratoon_store::tables::{DEADLINES, DUE, SESSIONS};
 use ratoon_store::{Planner, Step, read};
@@ -69,7 +72,7 @@ const MEANS: &[Means] = &[
         grant: "default=write",
         command: |client, round| {
             let lock = lock_name("c", &format!("{}-{round}", client.name));
-            lock.acquire_request(LockTtl::from_ms(DAY_MS).unwrap()).into()
+            lock.acquire_request(LockTtl::new(Duration::from_millis(DAY_MS)).unwrap()).into()
         },
         count: |view| LOCKS.scan().rows(view).count(),
     },
@@ -178,7 +181,7 @@ fn a_temporary_tag_stays_while_the_quota_and_the_disks_have_room() {
 
     let mut planner = Planner::default();
     planner.note_full_disk();
-    let step = planner.next(&replica.view(), FEATURES, 0).unwrap();
+    let step = planner.next(&replica.view(), FEATURES, ClusterTime::ZERO).unwrap();
     let Some(Step::Collect(expire)) = step else { panic!("{step:?}") };
     replica.run(expire).unwrap();
     assert_eq!(replica.value_at("prices", Revision::Tag(name("tmp-a"))), Err(Code::TagNotFound));

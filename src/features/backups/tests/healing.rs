@@ -82,7 +82,7 @@ impl Damaged for Cluster {
 
     fn reports_lost_points(&self) -> bool {
         self.machine.pass(2_000);
-        let conditions = self.host().jobs().conditions.list(self.host().local_time().monotonic_ms);
+        let conditions = self.host().jobs().conditions.list(self.host().local_time().instant);
         conditions.iter().any(|condition| condition.code == "restore_points_lost")
     }
 

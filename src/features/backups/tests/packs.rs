@@ -4,17 +4,19 @@ use ratoon_backups::store::{ObjectSnapshotStore, data_name};
 use ratoon_backups::timeline::Timeline;
 use ratoon_backups::uploader::Uploader;
 use ratoon_model::pack::PackId;
-use ratoon_model::types::Digest;
+use ratoon_model::types::{ClusterTime, Digest};
 use ratoon_testkit::{Cluster, noise};
 
 fn stored(id: PackId) -> StoredPack {
-    let object = ObjectRef { job: 9, serial: id.deadline_ms, ..ObjectRef::default() };
+    let object = ObjectRef { job: 9, serial: id.deadline.as_millis(), ..ObjectRef::default() };
     StoredPack { id: id.to_bytes(), object: Some(object) }
 }
 
 fn contents(count: u64) -> PointContents {
-    let id =
-        |number: u64| PackId { deadline_ms: number, digest: Digest::of(&number.to_be_bytes()) };
+    let id = |number: u64| PackId {
+        deadline: ClusterTime::from_millis(number),
+        digest: Digest::of(&number.to_be_bytes()),
+    };
     PointContents { added_packs: (0..count).map(id).map(stored).collect(), ..Default::default() }
 }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -55,7 +56,7 @@ impl Objects for Volume {
 }
 
 async fn round(writer: &mut Writer) -> Result<(), BackupError> {
-    writer.advance_snapshot(u64::MAX / 2).await?;
+    writer.advance_snapshot(Duration::from_millis(u64::MAX / 2)).await?;
     writer.advance().await?;
     writer.publish().await
 }

@@ -8,7 +8,10 @@
 //! A load gives its client no privileges beyond `write`, except that the collection is busy
 //! meanwhile. Each run counts for the quota, and a load without runs times out.
 
+use std::time::Duration;
+
 use prost::Message;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::limits::{BATCH_READ_BYTES_MAX, LOADS_OF_CLIENT_MAX};
 use ratoon_model::proto::internal::v1::AdvanceMerge;
 use ratoon_model::proto::v1::Replacement;
@@ -46,7 +49,7 @@ pub fn begin_load(
     name: &CollectionName,
     note: Note,
     replace: Option<Replacement>,
-    idle_ms: u64,
+    idle: Duration,
     step_rows: u32,
 ) -> Result<(), RequestError> {
     let target_layer = writable_layer(tx, name)?;
@@ -60,7 +63,7 @@ pub fn begin_load(
     let mut load = Merge {
         parts: vec![part],
         replacing: replace.map(|intent| Replacing { intent: Some(intent), ..Replacing::default() }),
-        idle_ms,
+        idle_ms: milliseconds(idle),
         step_rows,
         ..new_merge(tx, &name.namespace, &name.into(), 0, entry)
     };
@@ -154,7 +157,10 @@ pub fn expire_load(tx: &mut Transaction<'_>, began_index: Index) -> Result<(), S
     let load = MERGES
         .get(tx, &began_index)?
         .ok_or_else(|| StateError::corrupt("a load that has ended has a deadline"))?;
-    let reason = format!("the load has received nothing for {}", ShownDuration(load.idle_ms));
+    let reason = format!(
+        "the load has received nothing for {}",
+        ShownDuration(Duration::from_millis(load.idle_ms))
+    );
     fail_load(tx, load, &reason)
 }
 
@@ -226,7 +232,11 @@ pub(super) fn clear_step(tx: &mut Transaction<'_>, mut load: Merge) -> Result<()
 /// Stores a load, and sets the deadline for its next run.
 fn await_run(tx: &mut Transaction<'_>, load: &Merge) -> Result<(), StateError> {
     MERGES.put(tx, &load.began_index(), load);
-    deadlines::set_deadline(tx, MERGES.expiring(&load.began_index()), Some(load.idle_ms))
+    deadlines::set_deadline(
+        tx,
+        MERGES.expiring(&load.began_index()),
+        Some(Duration::from_millis(load.idle_ms)),
+    )
 }
 
 /// Stores a load, and removes its deadline.

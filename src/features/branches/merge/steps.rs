@@ -22,6 +22,8 @@
 //! | failing | no staged row is left | the merge has failed |
 //! | clearing (a load that has ended) | no kept key is left | its row is deleted |
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_model::limits::BATCH_READ_BYTES_MAX;
 use ratoon_model::proto::failure_to_proto;
@@ -53,7 +55,7 @@ use crate::tables::{MERGE_OUTCOMES, MERGES};
 const CATCH_UP_STEPS_MAX: u32 = 500;
 /// How often each byte of a deferred key counts, because every step stores the deferred keys again.
 const DEFERRED_KEY_WEIGHT: usize = 8;
-const OUTCOME_KEPT_MS: u64 = 24 * 3_600_000;
+const OUTCOME_KEPT: Duration = Duration::from_hours(24);
 
 /// A key that a client has written. If the merge must still write it, the bytes that its comparison reads.
 /// If it is a conflict now, how the rules resolve that.
@@ -130,7 +132,7 @@ pub fn advance_merge(tx: &mut Transaction<'_>, step: &AdvanceMerge) -> Result<()
     if merge.kept_bytes > 0 {
         clear_step(tx, Merge { step_rows: merge.step_rows, ..outcome })?;
     }
-    deadlines::set_deadline(tx, MERGE_OUTCOMES.expiring(&step.began_index), Some(OUTCOME_KEPT_MS))
+    deadlines::set_deadline(tx, MERGE_OUTCOMES.expiring(&step.began_index), Some(OUTCOME_KEPT))
 }
 
 /// Runs one staging step. If the step is refused, its writes are rolled back, and the merge

@@ -61,7 +61,7 @@ pub fn count_references(
     for ChunkRef { digest, .. } in chunks {
         let mut row = take_chunk(tx, digest)?.ok_or_else(miscounted)?;
         row.references = row.references.checked_add_signed(by).ok_or_else(miscounted)?;
-        row.since_ms = tx.time().monotonic_ms;
+        row.since_ms = tx.time().monotonic.as_millis();
         row.is_uploaded = false;
         if let Some(id) = collection {
             count_use(tx, digest, &mut row, id, by)?;
@@ -113,7 +113,7 @@ pub(super) fn put_uploaded(
     mut row: ChunkRow,
     namespace: &str,
 ) {
-    row.since_ms = tx.time().monotonic_ms;
+    row.since_ms = tx.time().monotonic.as_millis();
     row.is_uploaded = true;
     if let Some(claim) = row.claims.get_mut(namespace) {
         claim.since_ms = row.since_ms;

@@ -18,10 +18,12 @@
 //! Claims can delay a deletion, but never cause one. A claim may lose track of what holds it: a
 //! client then sends the chunk again, or gets a new claim by reading the file (`sharing.rs`).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
 use ratoon_model::proto::internal::v1::SweepChunks;
-use ratoon_model::types::{CollectionId, CommitTime, Name};
+use ratoon_model::types::{ClusterTime, CollectionId, CommitTime, Name};
 use ratoon_store::catalog;
 use ratoon_store::error::StateError;
 use ratoon_store::transaction::Transaction;
@@ -41,14 +43,14 @@ pub const CHUNK_NAMESPACES_MAX: usize = 64;
 /// The time in the queue of a chunk without references, or of a claim that is not held.
 #[derive(Clone, Copy)]
 pub struct Wait {
-    pub since_ms: u64,
+    pub since: ClusterTime,
     pub is_uploaded: bool,
 }
 
 impl Wait {
     fn is_over(self, sweep: SweepChunks, now: CommitTime) -> bool {
         let kept_ms = if self.is_uploaded { sweep.upload_ms } else { sweep.grace_ms };
-        self.since_ms.saturating_add(kept_ms) <= now.monotonic_ms
+        self.since + Duration::from_millis(kept_ms) <= now.monotonic
     }
 }
 
@@ -58,7 +60,8 @@ impl ChunkClaim {
     }
 
     fn wait(&self) -> Option<Wait> {
-        let wait = Wait { since_ms: self.since_ms, is_uploaded: self.is_uploaded };
+        let wait =
+            Wait { since: ClusterTime::from_millis(self.since_ms), is_uploaded: self.is_uploaded };
         (!self.is_held()).then_some(wait)
     }
 
@@ -70,7 +73,7 @@ impl ChunkClaim {
     }
 
     fn restart_grace_time(&mut self, now: CommitTime) {
-        self.since_ms = now.monotonic_ms;
+        self.since_ms = now.monotonic.as_millis();
         self.is_uploaded = false;
     }
 
@@ -109,7 +112,8 @@ impl ChunkRow {
 
     /// The wait after which the chunk itself is deleted.
     fn final_wait(&self) -> Option<Wait> {
-        let wait = Wait { since_ms: self.since_ms, is_uploaded: self.is_uploaded };
+        let wait =
+            Wait { since: ClusterTime::from_millis(self.since_ms), is_uploaded: self.is_uploaded };
         (self.claims.is_empty() && self.references == 0).then_some(wait)
     }
 
@@ -119,8 +123,8 @@ impl ChunkRow {
         [false, true].into_iter().filter_map(move |is_uploaded| {
             let all = self.claims.values().filter_map(ChunkClaim::wait).chain(self.final_wait());
             let in_queue = all.filter(|wait| wait.is_uploaded == is_uploaded);
-            let since_ms = in_queue.map(|wait| wait.since_ms).min()?;
-            Some((is_uploaded, since_ms, digest.clone()))
+            let since = in_queue.map(|wait| wait.since).min()?;
+            Some((is_uploaded, since, digest.clone()))
         })
     }
 

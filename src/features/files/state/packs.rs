@@ -15,7 +15,7 @@ use ratoon_api::files::ChunkRef;
 use ratoon_model::pack::{Extent, PackId, parse_index};
 use ratoon_model::proto::internal::v1::{AddChunks, HoldPacks, NewPack};
 use ratoon_model::proto::v1::FileStorage;
-use ratoon_model::types::{Code, Digest, Failure, Name, Node, NodeId};
+use ratoon_model::types::{ClusterTime, Code, Digest, Failure, Name, Node, NodeId};
 use ratoon_store::cluster::membership::node_not_found;
 use ratoon_store::cluster::tokens;
 use ratoon_store::error::{RequestError, StateError};
@@ -47,13 +47,16 @@ pub(super) fn add_pack(
     new: &NewPack,
     add: &AddChunks,
 ) -> Result<(), RequestError> {
-    let id = PackId { deadline_ms: new.deadline_ms, digest: Digest::of(&new.index) };
+    let id = PackId {
+        deadline: ClusterTime::from_millis(new.deadline_ms),
+        digest: Digest::of(&new.index),
+    };
     let saved_bytes = |index: &[Extent]| index.iter().map(Extent::saved_bytes).sum::<u64>();
     let index = parse_index(&new.index)
         .ok_or_else(|| Failure::new(Code::InvalidArgument, "the index of a pack is malformed"))?;
 
     // After the deadline, nodes delete a pack that no row references.
-    if id.deadline_ms < tx.time().monotonic_ms {
+    if id.deadline < tx.time().monotonic {
         return Err(too_late("storing the content has taken too long"));
     }
     if new.store.is_empty() && !is_quorum(&tx.state.conf_state.voters, &new.holders) {
@@ -143,7 +146,7 @@ fn put_pack(tx: &mut Transaction<'_>, id: PackId, mut row: PackRow) -> Result<()
         PACKS.delete(tx, &id);
     } else {
         if row.live_bytes < row.bytes && row.sparse_ms == 0 {
-            row.sparse_ms = tx.time().monotonic_ms;
+            row.sparse_ms = tx.time().monotonic.as_millis();
         }
         row.holders.retain(|node| tx.state.nodes.contains_key(&NodeId(*node)));
         row.holders.sort_unstable();

@@ -5,6 +5,7 @@
 //! *packs*, outside the state: either on nodes, the pack's *holders*, or in an object *store*.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_api::files::{Chunk, ChunkRef};
@@ -257,8 +258,8 @@ pub fn expired_chunks(
     let mut expired = Vec::new();
     for (is_uploaded, kept_ms) in [(false, sweep.grace_ms), (true, sweep.upload_ms)] {
         for row in UNREFERENCED.of(&is_uploaded).rows(view).take(count_max) {
-            let ((since_ms, digest), _) = row?;
-            let is_expired = since_ms.saturating_add(kept_ms) <= now.monotonic_ms;
+            let ((since, digest), _) = row?;
+            let is_expired = since + Duration::from_millis(kept_ms) <= now.monotonic;
             if !is_expired {
                 break;
             }

@@ -10,13 +10,14 @@
 //! the idle upload rows of a quota before it refuses a pack.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE_MS};
+use ratoon_model::limits::{SWEEP_ROWS_MAX, UPLOAD_IDLE};
 use ratoon_model::proto::internal::v1::{SweepChunks, UploadedChunk};
-use ratoon_model::types::{CollectionId, CommitTime, Name, NamespacePattern};
+use ratoon_model::types::{ClusterTime, CollectionId, CommitTime, Name, NamespacePattern};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::stored::Charge;
@@ -35,8 +36,8 @@ pub fn expired_uploads(
 ) -> Result<Vec<(Name, Bytes)>, StateError> {
     let mut expired = Vec::new();
     for row in UPLOAD_ORDER.scan().rows(view).take(count_max) {
-        let ((since_ms, ChunkDigest(digest), namespace), _) = row?;
-        if since_ms.saturating_add(sweep.upload_ms) > now.monotonic_ms {
+        let ((since, ChunkDigest(digest), namespace), _) = row?;
+        if since + Duration::from_millis(sweep.upload_ms) > now.monotonic {
             break;
         }
         expired.push((namespace, digest));
@@ -52,8 +53,8 @@ pub fn blocking_uploads(
 ) -> Result<Vec<UploadedChunk>, StateError> {
     let mut blocking = Vec::new();
     for row in UPLOAD_ORDER.scan().rows(view) {
-        let ((since_ms, ChunkDigest(digest), namespace), _) = row?;
-        if !is_idle(since_ms, now) || blocking.len() == SWEEP_ROWS_MAX {
+        let ((since, ChunkDigest(digest), namespace), _) = row?;
+        if !is_idle(since, now) || blocking.len() == SWEEP_ROWS_MAX {
             break;
         }
         if quota.matches(&namespace) {
@@ -63,8 +64,8 @@ pub fn blocking_uploads(
     Ok(blocking)
 }
 
-fn is_idle(since_ms: u64, now: CommitTime) -> bool {
-    since_ms.saturating_add(UPLOAD_IDLE_MS) <= now.monotonic_ms
+fn is_idle(since: ClusterTime, now: CommitTime) -> bool {
+    since + UPLOAD_IDLE <= now.monotonic
 }
 
 /// Adds or renews the upload row of a chunk.
@@ -75,11 +76,11 @@ pub(super) fn charge_upload(
     chunk: &ChunkRow,
 ) -> Result<(), StateError> {
     refund_upload(tx, namespace, digest)?;
-    let since_ms = tx.time().monotonic_ms;
+    let since = tx.time().monotonic;
     let bytes = chunk.unpaid_bytes();
-    let upload = Upload { bytes, since_ms };
+    let upload = Upload { bytes, since };
     UPLOADS.put(tx, &(ChunkDigest(digest.clone()), namespace.clone()), &upload);
-    let order = (since_ms, ChunkDigest(digest.clone()), namespace.clone());
+    let order = (since, ChunkDigest(digest.clone()), namespace.clone());
     UPLOAD_ORDER.put(tx, &order, &());
     Ok(())
 }
@@ -91,9 +92,9 @@ pub(super) fn refund_upload(
     digest: &Bytes,
 ) -> Result<(), StateError> {
     let key = (ChunkDigest(digest.clone()), namespace.clone());
-    if let Some(Upload { since_ms, .. }) = UPLOADS.get(tx, &key)? {
+    if let Some(Upload { since, .. }) = UPLOADS.get(tx, &key)? {
         UPLOADS.delete(tx, &key);
-        UPLOAD_ORDER.delete(tx, &(since_ms, ChunkDigest(digest.clone()), namespace.clone()));
+        UPLOAD_ORDER.delete(tx, &(since, ChunkDigest(digest.clone()), namespace.clone()));
     }
     Ok(())
 }
@@ -105,7 +106,7 @@ pub(super) fn discard_uploads(
     for UploadedChunk { namespace, digest } in uploads {
         let namespace = Name::parse("namespace", namespace)?;
         let upload = UPLOADS.get(tx, &(ChunkDigest(digest.clone()), namespace.clone()))?;
-        if upload.is_some_and(|upload| is_idle(upload.since_ms, tx.time())) {
+        if upload.is_some_and(|upload| is_idle(upload.since, tx.time())) {
             refund_upload(tx, &namespace, digest)?;
             abandon_chunk(tx, &namespace, digest)?;
         }

@@ -3,7 +3,7 @@ use ratoon_files::upkeep::cleaner::Cleaner;
 use ratoon_jobs::host::Place;
 use ratoon_jobs::host::epochs::EPOCHS;
 use ratoon_model::pack::Pack;
-use ratoon_model::types::Code;
+use ratoon_model::types::{ClusterTime, Code};
 use ratoon_testkit::Cluster;
 use ratoon_testkit::memory::MemoryObjects;
 
@@ -11,7 +11,10 @@ use ratoon_testkit::memory::MemoryObjects;
 fn litter(cluster: &Cluster, place: &MemoryObjects) -> usize {
     let page = cluster.host().options().files.packs.page;
     for deadline_ms in 0..5 * page as u64 / 2 {
-        place.content().insert(Pack::new(deadline_ms, Vec::new()).id.to_string(), "".into());
+        place.content().insert(
+            Pack::new(ClusterTime::from_millis(deadline_ms), Vec::new()).id.to_string(),
+            "".into(),
+        );
     }
     cluster.machine.pass(10_000);
     cluster.edit("a=1");

@@ -1,6 +1,7 @@
 //! Packs that are lost, and object stores that fail.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_files::*;
@@ -227,11 +228,11 @@ fn an_outage_is_reported_ends_all_calls_and_changes_nothing() {
         let (cluster, bucket) = with_bucket(&content());
         let packs = cluster.packs();
         *bucket.outage.lock() = Some(outage);
-        let began_ms = cluster.host().elapsed_ms();
+        let began = cluster.host().instant();
         assert_refused(cluster.upload(&noise(2, 600)), Code::StoreFailed);
         assert_refused(cluster.upload(&content()), Code::StoreFailed);
         assert_refused(cluster.read_file("a"), Code::StoreFailed);
-        assert!(cluster.host().elapsed_ms() - began_ms < 15_000);
+        assert!(cluster.host().instant() - began < Duration::from_secs(15));
         assert!(cluster.until(|| condition(&cluster, "store_unreachable").is_some()) < 30_000);
         cluster.machine.pass(2 * INVENTORY_MS);
         assert_eq!(cluster.packs(), packs);

@@ -7,10 +7,13 @@ mod journal;
 mod losses;
 mod state;
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_files::*;
 use ratoon_integrity::Cause;
 use ratoon_jobs::host::Host;
-use ratoon_model::limits::UPLOAD_IDLE_MS;
+use ratoon_model::limits::UPLOAD_IDLE;
 use ratoon_model::pack::Pack;
 use ratoon_model::proto::internal;
 use ratoon_store::read;
@@ -18,7 +21,7 @@ use ratoon_testkit::memory::MemoryObjects;
 use ratoon_testkit::*;
 use ratoon_testkit::{Cluster, noise};
 
-/// Longer than `upload_ms`, `grace_ms` and the deadline of a pack together.
+/// Longer than `upload_ttl`, `grace` and the deadline of a pack together.
 const LONG_MS: u64 = 300_000;
 
 fn copies(cluster: &Cluster) -> Vec<usize> {
@@ -100,7 +103,7 @@ fn an_idle_upload_gives_way_to_one_that_the_quota_would_refuse() {
     store("lab-idle", 1).unwrap();
     store("lab-running", 2).unwrap();
     assert_refused(store("lab", 3), Code::QuotaExceeded);
-    cluster.machine.pass(UPLOAD_IDLE_MS);
+    cluster.machine.pass(milliseconds(UPLOAD_IDLE));
     store("lab-running", 2).unwrap();
     store("lab", 3).unwrap();
     assert_refused(store("lab", 4), Code::QuotaExceeded);
@@ -174,7 +177,10 @@ fn content_leaves_the_disks_after_its_last_reference_and_the_grace_time() {
     assert_eq!(copies(&cluster), [1, 1, 1], "the clone needs it");
     cluster.run(Command::drop_collection(collection("twin"))).unwrap();
     let took_ms = cluster.until(|| copies(&cluster) == [0, 0, 0]);
-    assert!(took_ms >= cluster.host().options().files.grace_ms, "a reader may still need it");
+    assert!(
+        took_ms >= milliseconds(cluster.host().options().files.grace),
+        "a reader may still need it"
+    );
 }
 
 #[test]
@@ -182,7 +188,7 @@ fn an_upload_without_a_record_is_kept_for_its_time_and_no_longer() {
     let cluster = Cluster::of(1).with_jobs();
     let file = cluster.upload(&noise(1, 600)).unwrap();
     let took_ms = cluster.until(|| cluster.packs().is_empty());
-    assert!(took_ms >= cluster.host().options().files.upload_ms);
+    assert!(took_ms >= milliseconds(cluster.host().options().files.upload_ttl));
     let write = Write::new(&collection("c"), "a", file.put());
     assert_refused(cluster.run(Command::write([write].into())), Code::ChunkMissing);
 }
@@ -204,7 +210,8 @@ fn a_pack_that_no_entry_names_stays_until_its_deadline_and_while_the_state_is_do
     let cluster = Cluster::of(1).with_jobs();
     let host = cluster.host();
     let disk = &cluster.nodes[0].packs;
-    let orphan = Pack::new(host.now().monotonic_ms + 100_000, Vec::new()).id.to_string();
+    let orphan =
+        Pack::new(host.now().monotonic + Duration::from_secs(100), Vec::new()).id.to_string();
     for name in [&orphan, "notes.txt"] {
         disk.content().insert(name.to_owned(), "content".into());
     }

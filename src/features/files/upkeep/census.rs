@@ -3,23 +3,24 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use ratoon_jobs::host::Host;
-use ratoon_model::types::Failure;
+use ratoon_model::types::{Failure, Instant};
 
 use crate::PackNotes;
 use crate::state;
 
 /// The interval between counts. The count is repeated, because files are copied and deleted even
 /// while the same packs stay corrupt.
-const RECOUNT_MS: u64 = 60_000;
+const RECOUNT_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct Census {
     /// The number of corrupt packs when the last count began.
     corrupt_packs: u64,
-    due_ms: u64,
+    due_at: Instant,
     /// The position of the running count; empty between two counts.
     cursor: Bytes,
     files_by_collection: BTreeMap<String, u64>,
@@ -36,7 +37,7 @@ impl Census {
             return Ok(());
         }
         if self.cursor.is_empty() {
-            if corrupt_packs == self.corrupt_packs && host.elapsed_ms() < self.due_ms {
+            if corrupt_packs == self.corrupt_packs && host.instant() < self.due_at {
                 return Ok(());
             }
             self.corrupt_packs = corrupt_packs;
@@ -53,7 +54,7 @@ impl Census {
         if self.cursor.is_empty() {
             *host.notes::<PackNotes>().corrupt_files.lock() =
                 Some(std::mem::take(&mut self.files_by_collection));
-            self.due_ms = host.elapsed_ms() + RECOUNT_MS;
+            self.due_at = host.instant() + RECOUNT_INTERVAL;
         }
         Ok(())
     }

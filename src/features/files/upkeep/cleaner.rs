@@ -1,6 +1,8 @@
 //! Deletes orphaned packs, which no row names, from this node's disk and from object stores. It
 //! finds them by paginated listings, one page per step.
 
+use std::time::Duration;
+
 use futures::{StreamExt, TryStreamExt};
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::{Listing, PutMode};
@@ -8,13 +10,13 @@ use ratoon_jobs::host::Place;
 use ratoon_jobs::host::epochs::{EPOCHS, marked_epochs, record_rivals};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::HoldPacks;
-use ratoon_model::types::{Code, Failure, FileCommand};
+use ratoon_model::types::{Code, Failure, FileCommand, UnixTime};
 use ratoon_store::read;
 
 use crate::replica::Packs;
 use crate::state;
 
-const LOST_PACKS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+const LOST_PACKS_KEPT: Duration = Duration::from_hours(7 * 24);
 
 /// One pass over the objects of one place.
 pub struct Cleaner {
@@ -65,9 +67,10 @@ impl Cleaner {
 /// while, so that an operator can still read their files with the disk of an old node.
 fn keeps_lost_packs(packs: &Packs) -> bool {
     let register = packs.host.register();
-    let now_unix_ms = packs.host.now().unix_ms;
+    let now = packs.host.now().unix;
     let take_over = register.keyring.take_over.as_ref();
-    take_over.is_some_and(|take_over| now_unix_ms < take_over.unix_ms + LOST_PACKS_KEPT_MS)
+    take_over
+        .is_some_and(|take_over| now < UnixTime::from_millis(take_over.unix_ms) + LOST_PACKS_KEPT)
 }
 
 /// Claims a store for this cluster's epoch, and fails if the store has the marker of a later epoch.
@@ -96,8 +99,8 @@ async fn claim_store(packs: &Packs, place: &Place) -> Result<(), Failure> {
 async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Result<(), Failure> {
     let host = &packs.host;
     let view = host.state()?;
-    let applied_ms = read::time(&*view)?.monotonic_ms;
-    let now_ms = host.now().monotonic_ms;
+    let applied_at = read::time(&*view)?.monotonic;
+    let now = host.now().monotonic;
 
     let mut needs_newer_commit_time = false;
     let mut unused = Vec::new();
@@ -105,11 +108,11 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
         if state::pack(&*view, id)?.is_some() {
             continue;
         }
-        let is_expired_only_by_clock = (applied_ms..now_ms).contains(&id.deadline_ms);
+        let is_expired_only_by_clock = (applied_at..now).contains(&id.deadline);
         needs_newer_commit_time |= is_expired_only_by_clock;
         // Only the commit time proves that no row will come. The clock does not, because this node may
         // not have applied the entry with the row yet.
-        if id.deadline_ms < applied_ms {
+        if id.deadline < applied_at {
             unused.push(id);
         }
     }

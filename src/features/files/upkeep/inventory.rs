@@ -7,6 +7,7 @@
 //! stores, and reads only the packs that are not listed, and a rotating sample of the others.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use ratoon_api::objects::Listing;
@@ -121,7 +122,7 @@ impl Inventory {
         let mut page = self.walk.next_page(&*view, self.packs.options().packs.page)?;
         page.retain(|(id, row)| self.must_read(*id, row));
         let sought = page.into_iter().map(Sought::outline).collect();
-        self.packs.look_for(&*view, sought, u64::MAX).await?.require_answers().map(drop)
+        self.packs.look_for(&*view, sought, Duration::MAX).await?.require_answers().map(drop)
     }
 
     fn must_read(&self, id: PackId, row: &PackRow) -> bool {
@@ -136,5 +137,5 @@ impl Inventory {
 /// memory.
 fn fingerprint(id: PackId) -> u64 {
     let beginning = id.digest.0.first_chunk().expect("a digest has 32 bytes");
-    u64::from_be_bytes(*beginning) ^ id.deadline_ms
+    u64::from_be_bytes(*beginning) ^ id.deadline.as_millis()
 }

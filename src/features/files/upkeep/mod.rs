@@ -32,14 +32,16 @@ mod repacker;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_jobs::host::{Host, Job, JobStep, Place};
 use ratoon_model::kv::View;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::SweepChunks;
-use ratoon_model::types::{Command, EncodedResponse, Failure, FileCommand, Purged};
+use ratoon_model::types::{ClusterTime, Command, EncodedResponse, Failure, FileCommand, Purged};
 
 use self::census::Census;
 use self::cleaner::Cleaner;
@@ -51,9 +53,9 @@ use super::state::messages::PackRow;
 use super::state::{self, PackWalk};
 use crate::PackNotes;
 
-const PAUSE_MS: u64 = 1_000;
+const PAUSE: Duration = Duration::from_secs(1);
 /// Listings of an object store cost money, so they begin once in this many grace periods.
-const STORE_LISTING_GRACES: u64 = 6;
+const STORE_LISTING_GRACES: u32 = 6;
 
 pub struct Upkeep {
     packs: Packs,
@@ -73,21 +75,21 @@ pub struct Upkeep {
     /// The stores that are yet to be cleaned in this round.
     stores: Vec<String>,
     /// The earliest times for the next round of each task.
-    inspection_due_ms: u64,
-    inventory_due_ms: u64,
-    disk_due_ms: u64,
-    sweep_due_ms: u64,
-    stores_due_ms: u64,
+    inspection_due: ClusterTime,
+    inventory_due: ClusterTime,
+    disk_due: ClusterTime,
+    sweep_due: ClusterTime,
+    stores_due: ClusterTime,
     /// Whether the first step only waits. A restarted node needs some time to connect to the
     /// others. A new node need not wait: it is connected by the time it has a state.
     is_starting: bool,
 }
 
 /// Whether a periodic task is due. If so, this also schedules its next run.
-fn is_due(due_ms: &mut u64, now_ms: u64, every_ms: u64) -> bool {
-    let is_due = *due_ms <= now_ms;
+fn is_due(due_at: &mut ClusterTime, now: ClusterTime, every: Duration) -> bool {
+    let is_due = *due_at <= now;
     if is_due {
-        *due_ms = now_ms + every_ms;
+        *due_at = now + every;
     }
     is_due
 }
@@ -104,7 +106,7 @@ async fn clean_page(pass: &mut Option<Cleaner>) -> Result<(), Failure> {
 impl Job for Upkeep {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         if std::mem::take(&mut self.is_starting) {
-            return Ok(JobStep::Idle { pause_ms: PAUSE_MS });
+            return Ok(JobStep::Idle { pause: PAUSE });
         }
         let host = self.packs.host.clone();
         self.update_join_progress()?;
@@ -115,14 +117,14 @@ impl Job for Upkeep {
         self.update_join_progress()?;
         result?;
         if self.fetcher.is_searching() {
-            return Ok(JobStep::Worked { pause_ms: 0 });
+            return Ok(JobStep::Worked { pause: Duration::ZERO });
         }
-        Ok(JobStep::Idle { pause_ms: PAUSE_MS })
+        Ok(JobStep::Idle { pause: PAUSE })
     }
 
     /// Returns a constant backoff, so that one failing task does not delay the others.
     fn backoff(&self) -> Backoff {
-        Backoff::new(PAUSE_MS, PAUSE_MS)
+        Backoff::new(PAUSE, PAUSE)
     }
 }
 
@@ -135,17 +137,20 @@ impl Packs {
     async fn sweep(&self) -> Result<(), Failure> {
         let host = &self.host;
         let options = self.options();
-        let sweep = SweepChunks { upload_ms: options.upload_ms, grace_ms: options.grace_ms };
+        let sweep = SweepChunks {
+            upload_ms: milliseconds(options.upload_ttl),
+            grace_ms: milliseconds(options.grace),
+        };
         while !state::expired_chunks(&*host.state()?, sweep, host.now(), 1)?.is_empty()
             || !state::expired_uploads(&*host.state()?, sweep, host.now(), 1)?.is_empty()
         {
-            let began_ms = host.elapsed_ms();
+            let began = host.instant();
             let purged: Purged = self.commit(FileCommand::Sweep(sweep)).await?.decode()?;
             if purged.done {
                 break;
             }
             // Pause as long as the entry took, which leaves half of the time to clients.
-            host.sleep(host.elapsed_ms() - began_ms).await;
+            host.sleep(host.instant() - began).await;
         }
         Ok(())
     }
@@ -168,11 +173,11 @@ impl Upkeep {
             disk: None,
             store: None,
             stores: Vec::new(),
-            inspection_due_ms: 0,
-            inventory_due_ms: 0,
-            disk_due_ms: 0,
-            sweep_due_ms: 0,
-            stores_due_ms: 0,
+            inspection_due: ClusterTime::ZERO,
+            inventory_due: ClusterTime::ZERO,
+            disk_due: ClusterTime::ZERO,
+            sweep_due: ClusterTime::ZERO,
+            stores_due: ClusterTime::ZERO,
         }
     }
 
@@ -190,23 +195,23 @@ impl Upkeep {
 
     /// A failure of one task does not stop the others. Returns the first failure.
     async fn do_what_is_due(&mut self) -> Result<(), Failure> {
-        let now_ms = self.packs.host.now().monotonic_ms;
-        let mut result = self.clean_disk(now_ms).await.and(self.inspect_packs(now_ms).await);
+        let now = self.packs.host.now().monotonic;
+        let mut result = self.clean_disk(now).await.and(self.inspect_packs(now).await);
         let view = self.packs.host.state()?;
         self.follow_journal(&*view)?;
         result = result.and(self.fetcher.fetch(view).await);
-        result = result.and(self.take_inventory(now_ms).await);
+        result = result.and(self.take_inventory(now).await);
         result = result.and(self.census.step(&self.packs.host));
         if !self.packs.host.leads() {
             self.store = None;
             self.stores = Vec::new();
-            self.stores_due_ms = 0;
+            self.stores_due = ClusterTime::ZERO;
             return result;
         }
-        if is_due(&mut self.sweep_due_ms, now_ms, self.packs.options().grace_ms / 10) {
+        if is_due(&mut self.sweep_due, now, self.packs.options().grace / 10) {
             result = result.and(self.packs.sweep().await).and(self.repack().await);
         }
-        result.and(self.clean_stores(now_ms).await)
+        result.and(self.clean_stores(now).await)
     }
 
     fn consider(&mut self, id: PackId, row: &PackRow) {
@@ -226,7 +231,7 @@ impl Upkeep {
                         self.consider(id, &row);
                         // Backups lack a corrupt pack until its intact chunks are saved.
                         if row.is_corrupt {
-                            self.sweep_due_ms = 0;
+                            self.sweep_due = ClusterTime::ZERO;
                         }
                     }
                 }
@@ -237,11 +242,11 @@ impl Upkeep {
     }
 
     /// Inspects the next page of packs. Packs that this node's disk lacks become suspects.
-    async fn inspect_packs(&mut self, now_ms: u64) -> Result<(), Failure> {
+    async fn inspect_packs(&mut self, now: ClusterTime) -> Result<(), Failure> {
         let host = self.packs.host.clone();
         let options = self.packs.options();
         if self.inspection == PackWalk::Ended
-            && is_due(&mut self.inspection_due_ms, now_ms, options.grace_ms / 4)
+            && is_due(&mut self.inspection_due, now, options.grace / 4)
         {
             self.unseen_stores = state::stores(&*host.state()?)?.used.into_iter().collect();
             self.inspection = PackWalk::AtStart;
@@ -262,7 +267,7 @@ impl Upkeep {
     }
 
     /// Begins an inventory if one is due, and continues it.
-    async fn take_inventory(&mut self, now_ms: u64) -> Result<(), Failure> {
+    async fn take_inventory(&mut self, now: ClusterTime) -> Result<(), Failure> {
         let host = self.packs.host.clone();
         let has_met_loss = &host.notes::<PackNotes>().has_met_loss;
         let is_after_loss = self.inventory.as_ref().is_some_and(Inventory::is_after_loss);
@@ -279,13 +284,14 @@ impl Upkeep {
             .count();
         if outages < self.outages {
             // A store may recover from an outage without some of its objects.
-            self.inventory_due_ms = 0;
+            self.inventory_due = ClusterTime::ZERO;
         }
         self.outages = outages;
-        if self.inventory.is_none() && host.leads() && self.inventory_due_ms <= now_ms {
-            let every_ms = STORE_LISTING_GRACES * self.packs.options().grace_ms;
-            self.inventory = Inventory::regular(&self.packs, now_ms / every_ms.max(1))?;
-            self.inventory_due_ms = now_ms + every_ms;
+        if self.inventory.is_none() && host.leads() && self.inventory_due <= now {
+            let every = STORE_LISTING_GRACES * self.packs.options().grace;
+            self.inventory =
+                Inventory::regular(&self.packs, now.as_millis() / milliseconds(every).max(1))?;
+            self.inventory_due = now + every;
         }
         let Some(inventory) = &mut self.inventory else { return Ok(()) };
         let result = inventory.step().await;
@@ -295,19 +301,19 @@ impl Upkeep {
         result
     }
 
-    async fn clean_disk(&mut self, now_ms: u64) -> Result<(), Failure> {
-        let every_ms = self.packs.options().grace_ms / 4;
-        if self.disk.is_none() && is_due(&mut self.disk_due_ms, now_ms, every_ms) {
+    async fn clean_disk(&mut self, now: ClusterTime) -> Result<(), Failure> {
+        let every = self.packs.options().grace / 4;
+        if self.disk.is_none() && is_due(&mut self.disk_due, now, every) {
             self.disk = Some(Cleaner::of_disk(&self.packs).await?);
         }
         clean_page(&mut self.disk).await
     }
 
     /// Cleans one page, of one store after the other.
-    async fn clean_stores(&mut self, now_ms: u64) -> Result<(), Failure> {
-        let every_ms = STORE_LISTING_GRACES * self.packs.options().grace_ms;
+    async fn clean_stores(&mut self, now: ClusterTime) -> Result<(), Failure> {
+        let every = STORE_LISTING_GRACES * self.packs.options().grace;
         let has_ended = self.store.is_none() && self.stores.is_empty();
-        if has_ended && is_due(&mut self.stores_due_ms, now_ms, every_ms) {
+        if has_ended && is_due(&mut self.stores_due, now, every) {
             self.stores = state::stores(&*self.packs.host.state()?)?.used;
         }
         if self.store.is_none()
@@ -316,7 +322,7 @@ impl Upkeep {
             // Until this cluster has claimed the store, a cluster of an earlier epoch may delete
             // its packs. So after a failure, the next round follows immediately.
             let opened = Cleaner::of_store(&self.packs, &url).await;
-            self.store = opened.inspect_err(|_| self.stores_due_ms = 0)?;
+            self.store = opened.inspect_err(|_| self.stores_due = ClusterTime::ZERO)?;
         }
         clean_page(&mut self.store).await
     }
@@ -326,7 +332,7 @@ impl Upkeep {
         self.follow_journal(&*self.packs.host.state()?)?;
         if !self.repacker.repack().await? {
             // Continue in the next step, after the other work.
-            self.sweep_due_ms = 0;
+            self.sweep_due = ClusterTime::ZERO;
         }
         Ok(())
     }

@@ -5,13 +5,14 @@
 //! fill half of a new pack. The merged pack is never small, so merging copies a chunk only once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use ratoon_jobs::host::FileOptions;
 use ratoon_model::kv::View;
 use ratoon_model::limits::CHUNKS_PER_CALL_MAX;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::AddChunks;
-use ratoon_model::types::{CommitTime, Failure, FileCommand};
+use ratoon_model::types::{ClusterTime, CommitTime, Failure, FileCommand};
 use ratoon_store::Features;
 use ratoon_store::error::StateError;
 
@@ -20,7 +21,7 @@ use crate::state::messages::PackRow;
 use crate::{ChunkRef, state};
 
 /// Rewriting yields to the other work after this time.
-const REPACK_MS_MAX: u64 = 10_000;
+const REPACK_TIME_MAX: Duration = Duration::from_secs(10);
 /// A pack is small if it fills at most an eighth of a rewritten pack.
 const SMALL_SHARE: u64 = 8;
 /// Limits how far a rewritten pack expands, because every node decompresses a pack to verify it.
@@ -73,27 +74,31 @@ impl Group {
 
 /// Whether a pack should be rewritten now. That is immediately the case if it is corrupt, or if a
 /// quarter of it is dead. With fewer dead bytes, the pack is rewritten once it has been sparse for
-/// `upload_ms`.
-fn needs_rewrite(row: &PackRow, now: CommitTime, upload_ms: u64) -> bool {
+/// `upload_ttl`.
+fn needs_rewrite(row: &PackRow, now: CommitTime, upload_ttl: Duration) -> bool {
     let is_sparse = row.live_bytes < row.bytes;
-    let is_old = row.sparse_ms + upload_ms <= now.monotonic_ms;
+    let is_old = ClusterTime::from_millis(row.sparse_ms) + upload_ttl <= now.monotonic;
     let is_quarter_dead = || 4 * row.live_bytes <= 3 * row.bytes;
     row.is_corrupt || (is_sparse && (is_old || is_quarter_dead()))
 }
 
-/// Whether a pack is small, and its deadline lies before `before_ms`. A pack cannot be deleted
+/// Whether a pack is small, and its deadline lies before `before`. A pack cannot be deleted
 /// before its deadline.
-fn is_mergeable(id: PackId, row: &PackRow, before_ms: u64, options: FileOptions) -> bool {
-    id.deadline_ms < before_ms && !Content::default().with(row).exceeds_share(SMALL_SHARE, options)
+fn is_mergeable(id: PackId, row: &PackRow, before: ClusterTime, options: FileOptions) -> bool {
+    id.deadline < before && !Content::default().with(row).exceeds_share(SMALL_SHARE, options)
 }
 
 /// The time up to which all running backups are complete. A backup that lags behind would never
 /// complete a point if packs were merged before it has copied them.
-fn backed_up_ms(view: &dyn View, features: &Features, now: CommitTime) -> Result<u64, StateError> {
+fn backed_up_to(
+    view: &dyn View,
+    features: &Features,
+    now: CommitTime,
+) -> Result<ClusterTime, StateError> {
     features
         .all
         .iter()
-        .try_fold(now.monotonic_ms, |ms, it| Ok(ms.min(it.copied_up_to_ms(view, now)?)))
+        .try_fold(now.monotonic, |time, it| Ok(time.min(it.copied_up_to(view, now)?)))
 }
 
 /// Divides the candidates into groups, and returns the groups that are worth a new pack.
@@ -114,7 +119,7 @@ fn due_groups(
     }
     groups.extend(open.into_values());
     for group in groups.iter_mut().filter(|group| !group.intact().exceeds_share(2, options)) {
-        group.packs.retain(|(_, row)| needs_rewrite(row, now, options.upload_ms));
+        group.packs.retain(|(_, row)| needs_rewrite(row, now, options.upload_ttl));
     }
     groups.retain(|group| !group.packs.is_empty());
     groups
@@ -126,17 +131,16 @@ impl Repacker {
     }
 
     pub fn consider(&mut self, id: PackId, row: &PackRow) {
-        let now_ms = self.packs.host.now().monotonic_ms;
-        if self.candidates.len() < CANDIDATES_MAX && self.is_candidate(id, row, now_ms) {
+        let now = self.packs.host.now().monotonic;
+        if self.candidates.len() < CANDIDATES_MAX && self.is_candidate(id, row, now) {
             self.candidates.insert(id);
         }
     }
 
-    fn is_candidate(&self, id: PackId, row: &PackRow, merge_before_ms: u64) -> bool {
+    fn is_candidate(&self, id: PackId, row: &PackRow, merge_before: ClusterTime) -> bool {
         let now = self.packs.host.now();
         let options = self.packs.options();
-        needs_rewrite(row, now, options.upload_ms)
-            || is_mergeable(id, row, merge_before_ms, options)
+        needs_rewrite(row, now, options.upload_ttl) || is_mergeable(id, row, merge_before, options)
     }
 
     /// Rewrites the candidates that are due. Returns false if the time was too short for all. A
@@ -144,19 +148,19 @@ impl Repacker {
     pub async fn repack(&mut self) -> Result<bool, Failure> {
         let host = self.packs.host.clone();
         let view = host.state()?;
-        let began_ms = host.elapsed_ms();
-        let merge_before_ms = backed_up_ms(&*view, host.features(), host.now())?;
+        let began = host.instant();
+        let merge_before = backed_up_to(&*view, host.features(), host.now())?;
         let mut candidates = Vec::new();
         for id in std::mem::take(&mut self.candidates) {
             let row =
-                state::pack(&*view, id)?.filter(|row| self.is_candidate(id, row, merge_before_ms));
+                state::pack(&*view, id)?.filter(|row| self.is_candidate(id, row, merge_before));
             candidates.extend(row.map(|row| (id, row)));
         }
         drop(view);
         self.candidates.extend(candidates.iter().map(|(id, _)| id));
         let mut result = Ok(());
         for group in due_groups(candidates, host.now(), self.packs.options()) {
-            if host.elapsed_ms() - began_ms > REPACK_MS_MAX {
+            if host.instant() - began > REPACK_TIME_MAX {
                 return result.map(|()| false);
             }
             for (id, _) in &group.packs {
@@ -210,23 +214,28 @@ impl Repacker {
 mod tests {
     use ratoon_jobs::host::PackSizes;
     use ratoon_model::types::Digest;
+    use ratoon_model::types::UnixTime;
 
     use super::*;
 
     const OPTIONS: FileOptions = FileOptions {
-        upload_ms: 10,
-        grace_ms: 10,
+        upload_ttl: Duration::from_millis(10),
+        grace: Duration::from_millis(10),
         packs: PackSizes { page: 1, repacked_bytes: 800, searched_rows: 0, verified_bytes: 0 },
     };
 
     fn at(monotonic_ms: u64) -> CommitTime {
-        CommitTime { monotonic_ms, assumed_ms: 0, unix_ms: 0 }
+        CommitTime {
+            monotonic: ClusterTime::from_millis(monotonic_ms),
+            assumed: ClusterTime::ZERO,
+            unix: UnixTime::ZERO,
+        }
     }
 
     fn pack(bytes: u64, live_bytes: u64, store: &str) -> (PackId, PackRow) {
         let row =
             PackRow { chunks: 1, bytes, live_bytes, store: store.into(), ..PackRow::default() };
-        (PackId { deadline_ms: 5, digest: Digest([0; 32]) }, row)
+        (PackId { deadline: ClusterTime::from_millis(5), digest: Digest([0; 32]) }, row)
     }
 
     fn group_sizes(candidates: &[Vec<(PackId, PackRow)>]) -> Vec<usize> {
@@ -240,19 +249,23 @@ mod tests {
     fn a_pack_with_little_garbage_is_rewritten_late_and_a_full_one_only_if_it_is_corrupt() {
         let row =
             |live_bytes| PackRow { bytes: 100, live_bytes, sparse_ms: 5, ..PackRow::default() };
-        assert!(needs_rewrite(&row(75), at(5), 10));
-        assert!(!needs_rewrite(&row(76), at(14), 10));
-        assert!(needs_rewrite(&row(76), at(15), 10));
-        assert!(!needs_rewrite(&row(100), at(15), 10));
-        assert!(needs_rewrite(&PackRow { is_corrupt: true, ..row(100) }, at(5), 10));
+        assert!(needs_rewrite(&row(75), at(5), Duration::from_millis(10)));
+        assert!(!needs_rewrite(&row(76), at(14), Duration::from_millis(10)));
+        assert!(needs_rewrite(&row(76), at(15), Duration::from_millis(10)));
+        assert!(!needs_rewrite(&row(100), at(15), Duration::from_millis(10)));
+        assert!(needs_rewrite(
+            &PackRow { is_corrupt: true, ..row(100) },
+            at(5),
+            Duration::from_millis(10)
+        ));
     }
 
     #[test]
     fn a_pack_is_merged_if_it_is_small_and_past_its_deadline() {
         let is_merged = |(id, row), ms| is_mergeable(id, &row, ms, OPTIONS);
-        assert!(is_merged(pack(100, 100, ""), 6));
-        assert!(!is_merged(pack(100, 100, ""), 5));
-        assert!(!is_merged(pack(101, 101, ""), 6));
+        assert!(is_merged(pack(100, 100, ""), ClusterTime::from_millis(6)));
+        assert!(!is_merged(pack(100, 100, ""), ClusterTime::from_millis(5)));
+        assert!(!is_merged(pack(101, 101, ""), ClusterTime::from_millis(6)));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 mod digests;
 
 use std::iter::repeat;
+use std::time::Duration;
 
 use ratoon_integrity::state as stored;
 use ratoon_integrity::*;
@@ -112,7 +113,7 @@ fn a_node_that_another_release_has_outvoted_waits_for_the_operator() {
     assert_eq!(cluster.conditions()[2], Condition::Quarantined);
     let trust = CallKind::Trust(Trust { node: 1, client: "admin".into() });
     let call = ScrubCall { kind: Some(trust), ..ScrubCall::default() };
-    cluster.machine.run(ask(&cluster.host(), NodeId(3), &call, 0)).unwrap();
+    cluster.machine.run(ask(&cluster.host(), NodeId(3), &call, Duration::ZERO)).unwrap();
     assert_eq!(cluster.repaired(2), cluster.shown());
 }
 
@@ -151,7 +152,7 @@ fn without_a_quorum_a_scrub_raises_an_alarm_and_a_trusted_node_ends_it() {
     let call = ScrubCall { kind: Some(trust), ..ScrubCall::default() };
     for position in [1, 2] {
         let node = cluster.nodes[position].id();
-        cluster.machine.run(ask(&cluster.host(), node, &call, 0)).unwrap();
+        cluster.machine.run(ask(&cluster.host(), node, &call, Duration::ZERO)).unwrap();
         assert_eq!(cluster.repaired(position), intact);
     }
     for position in [1, 2] {

@@ -1,6 +1,8 @@
 //! Locks: one holder at a time, and what ends them.
 #![allow(clippy::unwrap_used)]
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ratoon_locks::list;
 use ratoon_locks::tables::{LOCK_COUNTS, LOCKS, LockCount};
@@ -132,7 +134,7 @@ fn the_list_names_the_holders_page_by_page() {
     let [lock] = &last.locks[..] else { panic!("{last:?}") };
     assert_eq!((&lock.key[..], &*lock.client), (&b"500"[..], "worker"));
     assert_eq!(lock.expires_unix_ms - lock.acquired_unix_ms, RESERVED_MS);
-    assert_eq!(list(Bytes::new(), now.after(RESERVED_MS)).locks, []);
+    assert_eq!(list(Bytes::new(), now.after(Duration::from_millis(RESERVED_MS))).locks, []);
 }
 
 #[test]

@@ -27,7 +27,7 @@
 use prost::Message;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
-use ratoon_model::types::{Code, CollectionId, CollectionName, Failure, Index, Scope};
+use ratoon_model::types::{ClusterTime, Code, CollectionId, CollectionName, Failure, Index, Scope};
 use ratoon_store::commits::{last_commit, time_of};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::tables::LAYERS;
@@ -46,7 +46,9 @@ pub fn hold_sources(view: &dyn View, holds: &mut Holds) -> Result<(), StateError
     for (_, row) in all_pushes(view)? {
         let Some(hold) = row.hold else { continue };
         // Later entries may share the millisecond of the hold.
-        let limit = last_commit(view, hold.monotonic_ms.saturating_sub(1))?.unwrap_or_default();
+        let limit =
+            last_commit(view, ClusterTime::from_millis(hold.monotonic_ms.saturating_sub(1)))?
+                .unwrap_or_default();
         let lowest = holds.horizons.entry(row.scope_id).or_insert(limit);
         *lowest = limit.min(*lowest);
     }
@@ -69,7 +71,12 @@ impl Page {
 
 pub(super) fn new_hold(tx: &Transaction<'_>) -> Hold {
     let index = tx.index();
-    Hold { first_index: index, index, monotonic_ms: tx.time().monotonic_ms, skips_until: 0 }
+    Hold {
+        first_index: index,
+        index,
+        monotonic_ms: tx.time().monotonic.as_millis(),
+        skips_until: 0,
+    }
 }
 
 /// Lets an archive continue without the data that its failure has reported as lost.
@@ -97,7 +104,7 @@ pub(super) fn rewind_hold(
     source: CollectionId,
 ) -> Result<(), StateError> {
     hold.index = hold.first_index.max(history_start(tx, source, hold.index)?);
-    hold.monotonic_ms = time_of(tx, hold.index)?.monotonic_ms;
+    hold.monotonic_ms = time_of(tx, hold.index)?.monotonic.as_millis();
     Ok(())
 }
 
@@ -108,7 +115,7 @@ pub(super) fn advance_hold(
 ) -> Result<(), StateError> {
     if hold.index < index && index < tx.index() {
         hold.index = index;
-        hold.monotonic_ms = time_of(tx, index)?.monotonic_ms;
+        hold.monotonic_ms = time_of(tx, index)?.monotonic.as_millis();
     }
     Ok(())
 }

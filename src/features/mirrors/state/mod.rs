@@ -37,13 +37,15 @@ pub mod status;
 pub(crate) mod upload;
 mod without_files;
 
+use std::time::Duration;
+
 use prost::Message;
 use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{REPLICATION_COLLECTIONS_MAX, REPLICATIONS_MAX};
 use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
 use ratoon_model::proto::v1;
-use ratoon_model::types::{Code, CollectionName, Failure, Index, Name, Scope};
+use ratoon_model::types::{ClusterTime, Code, CollectionName, Failure, Index, Name, Scope};
 use ratoon_store::error::{RequestError, StateError, limit_reached};
 use ratoon_store::stored::{CollectionEntry, FreezeReason, Freshness, Upstream};
 use ratoon_store::tables::{COLLECTIONS, UPSTREAMS};
@@ -76,7 +78,7 @@ pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replica
 pub fn store_replication(tx: &mut Transaction<'_>, scope: &Scope, replication: &Replication) {
     let content = replication.published_in_epoch().map(|published| {
         let Published { source_index, at_ms, age_ms, .. } = published;
-        Freshness { source_index, at_ms, age_ms }
+        Freshness { source_index, at: ClusterTime::from_millis(at_ms), age_ms }
     });
     let upstream = Upstream {
         is_read_only: replication.is_read_only(),
@@ -266,7 +268,7 @@ pub fn receive_page(
     let received = replication.received.get_or_insert_default();
     received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
     replication.awaited = None;
-    receive::receive(tx, scope, &mut replication, page, *age_ms)?;
+    receive::receive(tx, scope, &mut replication, page, Duration::from_millis(*age_ms))?;
     put_replication(tx, scope, replication)?;
     Ok(())
 }
@@ -281,7 +283,7 @@ pub fn note_replication_progress(
     let ReplicationProgress { step, awaited, new_bytes, .. } = progress;
     let awaited = awaited.unwrap_or_default();
     let mut replication = replication_at(tx, scope, *step)?;
-    replication.contact_ms = tx.time().assumed_ms;
+    replication.contact_ms = tx.time().assumed.as_millis();
     // Arriving bytes prove that the connection works, so only a failure to connect is cleared.
     replication.failure.take_if(|failure| Code::parse(&failure.code).is_some_and(is_disconnection));
     replication.awaited = Some(awaited);

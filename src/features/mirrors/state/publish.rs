@@ -11,9 +11,12 @@
 //!    one-time copy (a fetch or push) *thaws* the layer: it removes the watermark, and allows writes.
 //! 3. Give each new member its name. Until then it is *hidden*.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_files::prefixes;
 use ratoon_model::types::{
-    Code, CollectionName, CommitTime, Failure, LayerId, Name, Scope, SettingsChange,
+    ClusterTime, Code, CollectionName, CommitTime, Failure, LayerId, Name, Scope, SettingsChange,
 };
 use ratoon_store::collections::{self, updated_settings};
 use ratoon_store::error::{RequestError, StateError};
@@ -33,7 +36,7 @@ use super::receive::{is_beyond_grant, name_beside};
 use super::reservations::move_replication;
 
 /// A mirror compares itself with its source this often.
-const REPLICATION_VERIFY_MS: u64 = 24 * 3600 * 1000;
+const VERIFY_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Makes the staged rows, names and settings of all members visible. `time` is the source's.
 pub(super) fn publish(
@@ -213,20 +216,20 @@ pub(super) fn note_published(
     tx: &Transaction<'_>,
     replication: &mut Replication,
     page: &Page,
-    age_ms: u64,
+    age: Duration,
 ) {
-    let at_ms = tx.time().assumed_ms;
+    let now = tx.time().assumed;
     replication.published = Some(Published {
         index: tx.index(),
-        at_ms,
-        age_ms,
+        at_ms: now.as_millis(),
+        age_ms: milliseconds(age),
         source_index: page.index,
         source_unix_ms: page.unix_ms,
         source_ms: page.source_ms,
     });
     replication.is_current = true;
     let is_verification_due = replication.verified_ms == 0
-        || at_ms.saturating_sub(replication.verified_ms) > REPLICATION_VERIFY_MS;
+        || now - ClusterTime::from_millis(replication.verified_ms) > VERIFY_INTERVAL;
     let equals_source = replication.phase().is_mirror() && !replication.is_archive();
     if equals_source && is_verification_due && replication.wanted.is_empty() {
         replication.want_all(Kind::Verify);

@@ -11,7 +11,9 @@
 //! disconnected, so a job that hangs or has died cannot look healthy.
 
 use std::fmt;
+use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::limits::REPLICATIONS_MAX;
 use ratoon_model::proto::failure_from_proto;
@@ -27,7 +29,7 @@ use ratoon_watches::slots;
 use super::archive::{accept_loss, advance_hold, new_hold, rewind_hold};
 use super::messages::PushRow;
 use super::refused;
-use super::status::{SILENCE_MS_MAX, remote};
+use super::status::{SILENCE_MAX, age, remote};
 use crate::tables::PUSHES;
 
 /// Where a push goes. It identifies the push at its sender.
@@ -110,7 +112,7 @@ impl PushRow {
         self.options.as_ref().map_or("", |options| &options.source)
     }
 
-    fn state(&self, silence_ms: u64) -> ReplicationState {
+    fn state(&self, silence: Duration) -> ReplicationState {
         match self.failure.clone().map(failure_from_proto) {
             Some(failure) if failure.retry == Retry::Never && !self.is_mirror() => {
                 ReplicationState::Failed
@@ -118,7 +120,7 @@ impl PushRow {
             Some(failure) if failure.code == Code::Diverged => ReplicationState::Diverged,
             Some(failure) if needs_operator(&failure) => ReplicationState::Degraded,
             Some(_) => ReplicationState::Disconnected,
-            None if silence_ms > SILENCE_MS_MAX => ReplicationState::Disconnected,
+            None if silence > SILENCE_MAX => ReplicationState::Disconnected,
             None => self
                 .replication
                 .as_ref()
@@ -127,11 +129,11 @@ impl PushRow {
     }
 
     fn describe(self, target: &PushTarget, applied: Index, now: CommitTime) -> v1::Replication {
-        let silence_ms = now.assumed_ms.saturating_sub(self.contact_ms);
-        let state = self.state(silence_ms);
+        let silence = age(self.contact_ms, now);
+        let state = self.state(silence);
         let options = self.options.unwrap_or_default();
         let replication = self.replication.unwrap_or_default();
-        let age_ms = replication.age_ms.saturating_add(silence_ms);
+        let age_ms = replication.age_ms.saturating_add(milliseconds(silence));
         // Between two reports, the lag of a mirror that keeps up is assumed to be constant.
         let lag_ms = match replication.lag_ms {
             Some(_) if state != ReplicationState::Following => Some(age_ms),
@@ -173,7 +175,7 @@ pub fn start_push(
     let mut row = PushRow {
         scope_id: catalog::scope_id(tx, &options.source.parse()?)?,
         started_index: tx.index(),
-        contact_ms: tx.time().assumed_ms,
+        contact_ms: tx.time().assumed.as_millis(),
         hold: options.keep_deleted.then(|| new_hold(tx)),
         options: Some(options),
         ..PushRow::default()
@@ -221,7 +223,7 @@ pub fn report_push(
             return Ok(());
         }
         row.replication = Some(replication);
-        row.contact_ms = tx.time().assumed_ms.saturating_sub(report.silence_ms);
+        row.contact_ms = (tx.time().assumed - Duration::from_millis(report.silence_ms)).as_millis();
     }
     row.is_accepted |= report.is_accepted;
     row.failure = report.failure;

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use ratoon_model::hasher::Hasher;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{KIB, PAGE_BYTES_MAX};
-use ratoon_model::types::{CommitTime, RunningTime};
+use ratoon_model::types::{ClusterTime, CommitTime, RunningTime, UnixTime};
 use ratoon_store::error::StateError;
 use ratoon_store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget, VisibleRecord};
 use ratoon_store::read::read_view::ReadView;
@@ -80,9 +80,13 @@ impl ClockOffset {
     }
 
     /// Converts the time of a commit at the source to local clocks. Unix time needs no conversion.
-    pub(super) fn commit_time(self, lineage: LineageTime, unix_ms: u64) -> CommitTime {
+    pub(super) fn commit_time(self, lineage: LineageTime, unix: UnixTime) -> CommitTime {
         let local = self.to_local(lineage);
-        CommitTime { monotonic_ms: local.ms, assumed_ms: local.assumed_ms(), unix_ms }
+        CommitTime {
+            monotonic: ClusterTime::from_millis(local.ms),
+            assumed: ClusterTime::from_millis(local.assumed_ms()),
+            unix,
+        }
     }
 }
 
@@ -120,7 +124,7 @@ impl WantedRange {
     pub(super) fn sum_time(&self, source_time: CommitTime, offset: ClockOffset) -> CommitTime {
         match self.watermark_time {
             Some(watermark_time) if self.is_proof() => {
-                source_time.not_before(offset.commit_time(watermark_time, source_time.unix_ms))
+                source_time.not_before(offset.commit_time(watermark_time, source_time.unix))
             }
             _ => source_time,
         }

@@ -20,6 +20,7 @@
 //! mirrors the promoted cluster.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -29,8 +30,8 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::Epoch;
 use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
 use ratoon_model::types::{
-    CloneCollection, ClusterId, Code, Failure, Name, Permission, Revision, Scope, SettingsChange,
-    validate_content_type, validate_key, validate_value,
+    CloneCollection, ClusterId, ClusterTime, Code, Failure, Name, Permission, Revision, Scope,
+    SettingsChange, UnixTime, validate_content_type, validate_key, validate_value,
 };
 use ratoon_store::catalog;
 use ratoon_store::collections::clones;
@@ -118,13 +119,13 @@ pub(super) fn malformed() -> Failure {
 }
 
 /// Checks that a page belongs to the replication's epoch and position, and applies it. The
-/// source has read the page at most `age_ms` ago.
+/// source has read the page at most `age` ago.
 pub(super) fn receive(
     tx: &mut Transaction<'_>,
     scope: &Scope,
     replication: &mut Replication,
     page: &Bytes,
-    age_ms: u64,
+    age: Duration,
 ) -> Result<(), RequestError> {
     let page: Page = decode_bounded("page", page.clone())?;
     // Every page has the hash of the catalog, but most omit the catalog itself.
@@ -145,7 +146,7 @@ pub(super) fn receive(
     }
 
     replication.failure = None;
-    replication.contact_ms = tx.time().assumed_ms;
+    replication.contact_ms = tx.time().assumed.as_millis();
     if replication.phase().is_promoted() {
         return receive_fence(tx, scope, replication, &page);
     }
@@ -184,12 +185,12 @@ pub(super) fn receive(
     }
 
     // The node that has received a pushed page does not know how long it was in flight.
-    let age_ms = if replication.is_pushed_mirror() {
-        tx.time().assumed_ms.saturating_sub(page.read_ms)
+    let age = if replication.is_pushed_mirror() {
+        tx.time().assumed - ClusterTime::from_millis(page.read_ms)
     } else {
-        age_ms
+        age
     };
-    apply_page(tx, scope, replication, &page, age_ms)
+    apply_page(tx, scope, replication, &page, age)
 }
 
 /// Applies a page after a forced promotion. The page then only says whether the former source
@@ -214,14 +215,14 @@ fn apply_page(
     scope: &Scope,
     replication: &mut Replication,
     page: &Page,
-    age_ms: u64,
+    age: Duration,
 ) -> Result<(), RequestError> {
     let source_time = match page.time {
         Some(time) if page.catalog_hash != 0 => time,
         _ => return Err(malformed().into()),
     };
     let offset = *replication.offset.get_or_insert_with(|| offset_from(tx, source_time));
-    let time = offset.commit_time(source_time, page.unix_ms);
+    let time = offset.commit_time(source_time, UnixTime::from_millis(page.unix_ms));
 
     if page.catalog_hash != replication.catalog_hash {
         bind_members(tx, scope, replication, page)?;
@@ -250,7 +251,7 @@ fn apply_page(
     let is_complete = page.caught_up && !replication.wants_before(Kind::Verify);
     if is_complete {
         publish(tx, scope, replication, time)?;
-        note_published(tx, replication, page, age_ms);
+        note_published(tx, replication, page, age);
         note_locks(tx, &layers, page)?;
         let next = replication.phase().after_publication(page.is_fenced);
         enter_phase(tx, scope, replication, &next)?;
@@ -265,7 +266,13 @@ fn note_locks(tx: &mut Transaction<'_>, layers: &Layers, page: &Page) -> Result<
     for held in &page.locks {
         let Some(layer) = layers.get(&held.collection_id) else { continue };
         if let Some(name) = collection_of(tx, *layer)? {
-            hooks::announce(tx, Event::HeldAtSource { collection: &name, left_ms: held.left_ms })?;
+            hooks::announce(
+                tx,
+                Event::HeldAtSource {
+                    collection: &name,
+                    left: Duration::from_millis(held.left_ms),
+                },
+            )?;
         }
     }
     Ok(())
@@ -275,7 +282,7 @@ fn note_locks(tx: &mut Transaction<'_>, layers: &Layers, page: &Page) -> Result<
 /// counts as none, so both clusters use the same expiry times. Otherwise each record keeps its
 /// remaining TTL.
 fn offset_from(tx: &Transaction<'_>, source_time: LineageTime) -> ClockOffset {
-    let now = tx.time().deadline(0);
+    let now = tx.time().deadline(Duration::ZERO);
     let offset = ClockOffset::between(now, source_time);
     let is_small = offset.ms.unsigned_abs() <= CLOCK_SKEW_MS_MAX && offset.assumed_ahead_ms == 0;
     if is_small { ClockOffset::default() } else { offset }

@@ -22,16 +22,20 @@
 //!   all epochs.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL_MS};
+use ratoon_model::limits::{KIB, PAGES_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SLOT_INTERVAL};
 use ratoon_model::proto::internal::v1::{Epoch, FeedCursor, Fence};
 use ratoon_model::proto::revision_from;
 use ratoon_model::proto::v1::StartReplicationRequest;
 use ratoon_model::proto::v1::event::Kind as Event;
-use ratoon_model::types::{Code, CollectionId, Command, CommitTime, Failure, Name, Scope, SetSlot};
+use ratoon_model::types::{
+    ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Scope, SetSlot,
+};
 use ratoon_store::error::RequestError;
 use ratoon_store::read::ScanBudget;
 use ratoon_store::read::lookup::Value;
@@ -98,11 +102,11 @@ fn is_mirror(view: &dyn View, scope: &Scope) -> Result<bool, RequestError> {
         .is_some_and(|replication| replication.phase().follows_source()))
 }
 
-/// The commands that set the fence or the slot for a request. `now_ms` is the monotonic time.
+/// The commands that set the fence or the slot for a request. `now` is the monotonic time.
 pub fn prepare(
     view: &dyn View,
     request: &PageRequest,
-    now_ms: u64,
+    now: ClusterTime,
 ) -> Result<Vec<Preparation>, RequestError> {
     let scope: Scope = request.scope.parse()?;
     let name = Name::parse("slot", &request.slot)?;
@@ -124,7 +128,7 @@ pub fn prepare(
     }
     let needs_slot = !request.fence && request.revision.is_none();
     if needs_slot {
-        commands.extend(slot_commands(view, request, scope, name, now_ms)?);
+        commands.extend(slot_commands(view, request, scope, name, now)?);
     }
     Ok(commands)
 }
@@ -135,20 +139,23 @@ fn slot_commands(
     request: &PageRequest,
     scope: Scope,
     name: Name,
-    now_ms: u64,
+    now: ClusterTime,
 ) -> Result<Vec<Preparation>, RequestError> {
     let PageRequest { lag_ms_max, published_ms, is_mirror, .. } = *request;
     // A slot with a lag limit stops the writes when it is too old, so it must be advanced well
     // before that.
-    let interval_ms =
-        if lag_ms_max > 0 { SLOT_INTERVAL_MS.min(lag_ms_max / 8) } else { SLOT_INTERVAL_MS };
+    let interval = if lag_ms_max > 0 {
+        SLOT_INTERVAL.min(Duration::from_millis(lag_ms_max / 8))
+    } else {
+        SLOT_INTERVAL
+    };
 
     let mut commands = Vec::new();
     if let Some(slot) = SLOTS.get(view, &scope.with_name(name.clone()))? {
         let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
-        let is_recent = || now_ms < slot.set_at.monotonic_ms + interval_ms;
-        let has_first_content =
-            published_ms > 0 && slot.mirror.is_some_and(|report| report.published_ms == 0);
+        let is_recent = || now < slot.set_at.monotonic + interval;
+        let has_first_content = published_ms > 0
+            && slot.mirror.is_some_and(|report| report.published_at == ClusterTime::ZERO);
         if is_for_other_collection {
             let command = Command::drop_slot(scope.namespace.clone(), name.clone());
             commands.push(Preparation { command, is_required: false });
@@ -163,7 +170,12 @@ fn slot_commands(
         (0, Some(cursor)) => cursor.index.saturating_sub(1),
         (published, _) => published,
     };
-    let slot = SetSlot { lag_ms_max, published_ms, is_mirror, ..SetSlot::new(scope, name, index) };
+    let slot = SetSlot {
+        lag_max: Duration::from_millis(lag_ms_max),
+        published_at: ClusterTime::from_millis(published_ms),
+        is_mirror,
+        ..SetSlot::new(scope, name, index)
+    };
     commands.push(Preparation { command: Command::set_slot(slot), is_required: lag_ms_max > 0 });
     Ok(commands)
 }
@@ -207,9 +219,9 @@ pub fn read_pages(
     view: &dyn View,
     features: &Features,
     request: &PageRequest,
-    now_ms: u64,
+    now: ClusterTime,
 ) -> Result<Vec<Page>, RequestError> {
-    read_pushed_pages(view, features, request, now_ms, None)
+    read_pushed_pages(view, features, request, now, None)
 }
 
 /// Like `read_pages`. With a hold, the receiver is an archive; see `archive.rs`.
@@ -217,7 +229,7 @@ pub fn read_pushed_pages(
     view: &dyn View,
     features: &Features,
     request: &PageRequest,
-    now_ms: u64,
+    now: ClusterTime,
     hold: Option<Hold>,
 ) -> Result<Vec<Page>, RequestError> {
     let scope: Scope = request.scope.parse()?;
@@ -245,7 +257,7 @@ pub fn read_pushed_pages(
         work_bytes: 0,
         header: Page {
             is_fenced,
-            source_ms: now_ms,
+            source_ms: now.as_millis(),
             has_ended: phase.is_fenced(),
             previous: request.cursor.clone(),
             page_bytes: request.page_bytes,
@@ -378,10 +390,12 @@ impl Source<'_> {
             self.collections.insert(entry.collection_id, read_view);
 
             if self.header.has_ended
-                && let Some(left_ms) =
-                    self.features.find(|it| it.held_for_ms(self.view, &name, now))?
+                && let Some(left) = self.features.find(|it| it.held_for(self.view, &name, now))?
             {
-                self.header.locks.push(HeldLocks { collection_id: entry.collection_id, left_ms });
+                self.header.locks.push(HeldLocks {
+                    collection_id: entry.collection_id,
+                    left_ms: milliseconds(left),
+                });
             }
 
             self.header.source_records += layer.published_counts().records;
@@ -410,8 +424,8 @@ impl Source<'_> {
         let header = &mut self.header;
         header.catalog_hash = catalog_hash(&catalog);
         header.index = index;
-        header.unix_ms = time.unix_ms;
-        header.time = Some(self.offset.to_lineage(time.deadline(0)));
+        header.unix_ms = time.unix.as_millis();
+        header.time = Some(self.offset.to_lineage(time.deadline(Duration::ZERO)));
         Ok(catalog)
     }
 

@@ -202,7 +202,7 @@ pub(super) fn compare_sums(
             replication.want_repair(range, &read);
         }
         if replication.has_verified_everything(range.kind()) {
-            replication.verified_ms = tx.time().assumed_ms;
+            replication.verified_ms = tx.time().assumed.as_millis();
         }
     }
     Ok(())

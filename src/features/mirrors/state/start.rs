@@ -50,7 +50,7 @@ pub fn start_replication(
     let is_same_source = old.source == options.source && old.revision == options.revision;
     let has_diverged = replication.has_diverged() && is_same_source && old.remote == options.remote;
     replication.failure = None;
-    replication.contact_ms = tx.time().assumed_ms;
+    replication.contact_ms = tx.time().assumed.as_millis();
 
     let phase = replication.phase();
     let purpose = if options.mirror { Purpose::Mirror } else { Purpose::Fetch };

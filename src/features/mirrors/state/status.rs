@@ -13,13 +13,18 @@
 //! lists all epochs. A *fence* ends an epoch: the source then refuses writes, so that a mirror can
 //! be promoted.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
+use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::limits::{KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_model::limits::{KIB, REPLICATION_HEARTBEAT};
 use ratoon_model::proto::decode_bounded;
 use ratoon_model::proto::v1::{self, ReplicationState};
-use ratoon_model::types::{Code, CollectionId, CommitTime, Failure, Index, Name, Revision, Scope};
+use ratoon_model::types::{
+    ClusterTime, Code, CollectionId, CommitTime, Failure, Index, Name, Revision, Scope,
+};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::tables::CLUSTER;
@@ -31,8 +36,8 @@ use super::ranges::{LineageTime, advance};
 use super::{find_replication, require_replication, select_replications, slot_name};
 use crate::tables::REMOTES;
 
-/// Timeout: a replication that receives nothing for this time counts as disconnected, ms.
-pub(super) const SILENCE_MS_MAX: u64 = 15 * REPLICATION_HEARTBEAT_MS;
+/// Timeout: a replication that receives nothing for this time counts as disconnected.
+pub(super) const SILENCE_MAX: Duration = REPLICATION_HEARTBEAT.saturating_mul(15);
 /// The size limit for the wanted ranges in one request.
 const REQUEST_BYTES: usize = 32 * KIB;
 
@@ -115,7 +120,7 @@ pub fn next_request(
         without_files: options.without_files,
         fence: is_fencing,
         fence_only,
-        asked_ms: if replication.is_pushed_mirror() { now.assumed_ms } else { 0 },
+        asked_ms: if replication.is_pushed_mirror() { now.assumed.as_millis() } else { 0 },
         sender: replication.sender().cloned().unwrap_or_default(),
         ..PageRequest::default()
     };
@@ -153,7 +158,7 @@ fn watermark_time(
     let member = replication.members.iter().find(|member| member.source_id() == source_id);
     let Some((member, offset)) = member.zip(replication.offset) else { return Ok(None) };
     let frozen = catalog::layer(view, member.layer)?.frozen;
-    Ok(frozen.map(|frozen| offset.to_lineage(frozen.watermark.time.deadline(0))))
+    Ok(frozen.map(|frozen| offset.to_lineage(frozen.watermark.time.deadline(Duration::ZERO))))
 }
 
 /// The request that probably follows these pages. During a long copy, the receiver pipelines this
@@ -220,15 +225,14 @@ impl Replication {
 }
 
 impl Published {
-    /// An upper bound of the time since the source had this content, ms.
-    fn age_at(&self, now: CommitTime) -> u64 {
-        now.assumed_ms.saturating_sub(self.at_ms).saturating_add(self.age_ms)
+    /// An upper bound of the time since the source had this content.
+    fn age_at(&self, now: CommitTime) -> Duration {
+        age(self.at_ms, now) + Duration::from_millis(self.age_ms)
     }
 
     /// Whether the next publication is not overdue. An idle source only sends heartbeats.
     fn is_recent(&self, now: CommitTime) -> bool {
-        let elapsed_ms = now.assumed_ms.saturating_sub(self.at_ms);
-        elapsed_ms <= self.age_ms.saturating_add(2 * REPLICATION_HEARTBEAT_MS)
+        age(self.at_ms, now) <= Duration::from_millis(self.age_ms) + 2 * REPLICATION_HEARTBEAT
     }
 }
 
@@ -253,8 +257,8 @@ fn receiving_state(replication: &Replication, now: CommitTime) -> ReplicationSta
             _ => ReplicationState::Degraded,
         };
     }
-    let silence_ms = now.assumed_ms.saturating_sub(replication.contact_ms);
-    if silence_ms > SILENCE_MS_MAX {
+    let silence = age(replication.contact_ms, now);
+    if silence > SILENCE_MAX {
         return ReplicationState::Disconnected;
     }
     let Some(published) = replication.published_in_epoch() else {
@@ -282,8 +286,8 @@ fn describe(
     let published = replication.published.unwrap_or_default();
     // While the source writes nothing, the lag does not grow between its heartbeats.
     let is_idle = published.is_recent(now) && published.source_index == replication.contact_index;
-    let lag_ms = if is_idle { published.age_ms } else { published.age_at(now) };
-    let verified_ago_ms = now.assumed_ms.saturating_sub(replication.verified_ms);
+    let lag_ms = if is_idle { published.age_ms } else { milliseconds(published.age_at(now)) };
+    let verified_ago = age(replication.verified_ms, now);
 
     Ok(v1::Replication {
         scope: scope.to_string(),
@@ -305,7 +309,7 @@ fn describe(
         verified_unix_ms: if replication.verified_ms == 0 {
             0
         } else {
-            now.unix_ms.saturating_sub(verified_ago_ms)
+            (now.unix - verified_ago).as_millis()
         },
         lost: replication.lost.clone(),
         watch: own_slot(view, scope)?,
@@ -314,7 +318,7 @@ fn describe(
         without_files: options.without_files,
         was_forced: replication.was_forced,
         is_mirror: replication.phase().is_mirror(),
-        age_ms: replication.published.map_or(0, |published| published.age_at(now)),
+        age_ms: replication.published.map_or(0, |published| milliseconds(published.age_at(now))),
         lag_ms_max: options.lag_ms_max,
         awaited: if replication.phase().is_receiving() { replication.awaited } else { None },
     })
@@ -332,4 +336,9 @@ fn shown_failure(scope: &Scope, replication: &Replication) -> Option<v1::Failure
         );
     }
     Some(failure)
+}
+
+/// The age of a time in a row or a message of a replication, which are by the assumed clock.
+pub(super) fn age(assumed_ms: u64, now: CommitTime) -> Duration {
+    now.assumed - ClusterTime::from_millis(assumed_ms)
 }

@@ -11,6 +11,8 @@
 //!
 //! A replication's *step* is the log index of its last change.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 use ratoon_model::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX, TTL_MS_MAX};
@@ -57,11 +59,14 @@ impl UploadPages {
             return Err(Failure::new(Code::BatchTooLarge, message));
         }
         // The source is this cluster, so its clocks have no offset.
-        let time_in = |ms: u64| ClockOffset::default().to_lineage(now.deadline(ms.min(TTL_MS_MAX)));
+        let time_in = |ms: u64| {
+            ClockOffset::default()
+                .to_lineage(now.deadline(Duration::from_millis(ms.min(TTL_MS_MAX))))
+        };
         let rows = chunk.records.into_iter().map(|record| {
             let v1::Record { key, value, content_type, expires_unix_ms, .. } = record;
-            let expires =
-                expires_unix_ms.map(|unix_ms| time_in(unix_ms.saturating_sub(now.unix_ms)));
+            let expires = expires_unix_ms
+                .map(|unix_ms| time_in(unix_ms.saturating_sub(now.unix.as_millis())));
             Row { collection_id: COLLECTION_ID, key, value: Some(value), content_type, expires }
         });
         // A replication expects its first page to have a lineage: the clusters that have accepted
@@ -72,7 +77,7 @@ impl UploadPages {
             catalog: std::mem::take(&mut self.catalog),
             catalog_hash: self.catalog_hash,
             time: Some(time_in(0)),
-            unix_ms: now.unix_ms,
+            unix_ms: now.unix.as_millis(),
             rows: rows.collect(),
             caught_up: chunk.last,
             ..Page::default()

@@ -4,6 +4,7 @@ use ratoon_core::FEATURES;
 use ratoon_mirrors::state::messages::{Page, PageRequest, Row};
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::storage::StateStorage;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::read;
 
 use super::*;
@@ -73,7 +74,7 @@ impl Site for Cluster {
         let view = self.view();
         let (target, started_index) = ratoon_mirrors::pushed_mirrors(&*view).unwrap().remove(0);
         let hold = push_row(&*view, &target, started_index).unwrap().hold;
-        read_pushed_pages(&*view, FEATURES, request, 1, hold).unwrap()
+        read_pushed_pages(&*view, FEATURES, request, ClusterTime::from_millis(1), hold).unwrap()
     }
 
     fn receive_from_owner(&self, scope: &str, page: Page) -> Result<v1::PushState, Failure> {

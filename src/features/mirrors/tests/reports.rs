@@ -1,7 +1,10 @@
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use ratoon_files::Meter;
 use ratoon_mirrors::reports::with_reports;
 use ratoon_model::proto::v1::Awaited;
+use ratoon_model::types::Instant;
 use ratoon_testkit::memory::Machine;
 
 /// The times of the reports while one byte arrives in each of five seconds.
@@ -13,13 +16,13 @@ fn reported_ms(awaited: Awaited) -> Vec<u64> {
     meter.begin(awaited);
     let work = async {
         for _ in 0..5 {
-            host.sleep(1_000).await;
+            host.sleep(Duration::from_secs(1)).await;
             meter.count(1);
         }
     };
-    let report = |_| async { times.lock().push(host.elapsed_ms()) };
+    let report = |_| async { times.lock().push(host.instant()) };
     machine.run(with_reports(&*host, &meter, work, report));
-    times.into_inner()
+    times.into_inner().into_iter().map(Instant::as_millis).collect()
 }
 
 #[test]

@@ -4,6 +4,7 @@ use prost::Message;
 use ratoon_core::FEATURES;
 use ratoon_mirrors::state::messages::PageRequest;
 use ratoon_model::proto::internal::v1::ReceivePage;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::read::describe;
 
 use super::*;
@@ -91,7 +92,12 @@ fn a_source_that_sends_files_is_refused() {
         let (_, request) = next_request(&*receiver.view(), &SCOPE.parse()?, receiver.host().now())?;
         let understood =
             PageRequest { without_files: false, page_bytes: 10_000, ..request.unwrap() };
-        let page = ratoon_mirrors::state::read_pages(&*source.view(), FEATURES, &understood, 1)?[0]
+        let page = ratoon_mirrors::state::read_pages(
+            &*source.view(),
+            FEATURES,
+            &understood,
+            ClusterTime::from_millis(1),
+        )?[0]
             .encode_to_vec()
             .into();
         receiver.run(ReceivePage {

@@ -1,5 +1,7 @@
 //! What a takeover must not revive or destroy unnoticed.
 
+use std::time::Duration;
+
 use ratoon_core::FEATURES;
 use ratoon_model::types::{LostTime, Risk};
 use ratoon_recovery::lost_time;
@@ -60,9 +62,9 @@ fn the_last_point_of_the_lost_time_is_not_thinned() {
 fn a_clone_that_was_due_during_the_outage_can_still_be_saved() {
     let old = Cluster::of(1);
     old.run(clone_now("c", "trial")).unwrap();
-    old.run(Command::set_ttl("default/trial", 5_000)).unwrap();
+    old.run(Command::set_ttl("default/trial", Duration::from_secs(5))).unwrap();
     old.machine.pass(60_000);
     let new = Disk::of(&old, &[]).take_over(&old).with_jobs();
     new.machine.pass(60_000);
-    new.run(Command::set_ttl("default/trial", 0)).unwrap();
+    new.run(Command::set_ttl("default/trial", Duration::ZERO)).unwrap();
 }

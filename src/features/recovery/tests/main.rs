@@ -40,7 +40,7 @@ impl Disk {
         let storage = MemoryStorage::create(LogStart { index, term }, hard_state);
         let entry = |(command, index): (&Command, Index)| {
             let request = encode_request(&Request::from(command.clone()));
-            normal_entry(index, term, &encode_entry(cluster.host().now().monotonic_ms, &request))
+            normal_entry(index, term, &encode_entry(cluster.host().now().monotonic, &request))
         };
         let entries = tail.iter().zip(index + 1..).map(entry).collect();
         storage.log().write(&[LogWrite { entries, hard_state: None }]).unwrap();
@@ -50,13 +50,12 @@ impl Disk {
     fn take_over(self, old: &Cluster) -> Cluster {
         let survivor = replay_log(&self.db, self.storage.log(), FEATURES).unwrap();
         let view = self.db.view();
-        let now_unix_ms = old.host().now().unix_ms;
-        let epoch = epochs::first_index(survivor.index, now_unix_ms);
+        let now = old.host().now().unix;
+        let epoch = epochs::first_index(survivor.index, now);
         let id = epochs::first_node(read::cluster(&*view).unwrap().1.last_node);
         let authorities = [authority_of(&old.host()).unwrap()];
         let rivals = authorities[0].take_over().rivals.into_iter().collect();
-        let take_over =
-            take_over(epoch, now_unix_ms, &authorities).with_lineage(&authorities, &rivals);
+        let take_over = take_over(epoch, now, &authorities).with_lineage(&authorities, &rivals);
         let new = NewEpoch {
             epoch,
             node: Node { id, ..read::nodes(&*view).unwrap().remove(0) },

@@ -1,7 +1,10 @@
 //! Two takeovers of one cluster.
 
+use std::time::Duration;
+
 use ratoon_jobs::host::epochs::own_take_over;
 use ratoon_model::proto::v1::AnnounceTakeOverRequest;
+use ratoon_model::types::UnixTime;
 
 use super::*;
 
@@ -29,7 +32,7 @@ fn accepts_writes(cluster: &Cluster) -> bool {
 }
 
 fn rotation(cluster: &Cluster) -> Command {
-    Command::rotate_authority(cluster.host().live().register().keyring.rotated(0))
+    Command::rotate_authority(cluster.host().live().register().keyring.rotated(UnixTime::ZERO))
 }
 
 fn rivals_that_have_met() -> [Cluster; 2] {
@@ -149,11 +152,11 @@ fn no_clone_expires_while_the_operator_chooses() {
     let old = Cluster::of(1);
     let mut side = successor(&old).with_jobs();
     side.run(clone_now("c", "trial")).unwrap();
-    side.run(Command::set_ttl("default/trial", 5_000)).unwrap();
+    side.run(Command::set_ttl("default/trial", Duration::from_secs(5))).unwrap();
     deliver(announcement(&successor(&old)), &side);
     side.machine.pass(60_000);
     side.stop_jobs();
-    successor(&side).run(Command::set_ttl("default/trial", 0)).unwrap();
+    successor(&side).run(Command::set_ttl("default/trial", Duration::ZERO)).unwrap();
 }
 
 #[test]

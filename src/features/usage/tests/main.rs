@@ -6,6 +6,7 @@ use ratoon_api::files::{Chunk, File};
 use ratoon_model::pack::{Pack, StoredChunk};
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_model::proto::v1::{self, UsedBytes};
+use ratoon_model::types::ClusterTime;
 use ratoon_testkit::*;
 use ratoon_usage::*;
 
@@ -44,7 +45,7 @@ fn put_file_as(
         .collect();
     let deadline_ms = replica.clock_ms + replica.state.applied();
     let stored = chunks.iter().cloned().map(store).collect();
-    let index = Pack::of_stored(deadline_ms, stored).pieces[0].clone();
+    let index = Pack::of_stored(ClusterTime::from_millis(deadline_ms), stored).pieces[0].clone();
     let pack = Some(NewPack { deadline_ms, index, holders: vec![1], store: String::new() });
     replica.run(FileCommand::Add(AddChunks {
         namespace: "default".into(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use ratoon_model::types::{Code, CommitTime, Failure, Index, LayerId, RunningTime};
+use ratoon_model::types::{ClusterTime, Code, CommitTime, Failure, Index, LayerId, RunningTime};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::expiries::{ExpiryKey, ExpiryTable, LayerClock};
@@ -24,7 +24,7 @@ pub const EXTRA_SERIES_MAX: usize = 50_000;
 /// is materialized, or a version is collected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    deadline_ms: u64,
+    deadline: ClusterTime,
     pub version: Index,
     pub key: Bytes,
 }
@@ -62,16 +62,16 @@ impl Position {
     pub const OVERHEAD_BYTES: usize = size_of::<u64>() + size_of::<Index>();
 
     pub fn encode(&self) -> Bytes {
-        [&self.deadline_ms.to_be_bytes()[..], &self.version.to_be_bytes(), &self.key]
+        [&self.deadline.as_millis().to_be_bytes()[..], &self.version.to_be_bytes(), &self.key]
             .concat()
             .into()
     }
 
     pub fn decode(bytes: &Bytes) -> Option<Position> {
-        let (deadline_ms, rest) = bytes.split_first_chunk()?;
+        let (deadline, rest) = bytes.split_first_chunk()?;
         let (version, key) = rest.split_first_chunk()?;
         Some(Position {
-            deadline_ms: u64::from_be_bytes(*deadline_ms),
+            deadline: ClusterTime::from_millis(u64::from_be_bytes(*deadline)),
             version: u64::from_be_bytes(*version),
             key: bytes.slice_ref(key),
         })
@@ -80,7 +80,7 @@ impl Position {
     /// The key at which this position lies in a series; None if the whole series comes after the
     /// position.
     fn in_series(&self, series: &ExpiryKey, shift: RunningTime) -> Option<ExpiryKey> {
-        let ms = self.deadline_ms.checked_sub(shift.ms)?;
+        let ms = self.deadline.as_millis().checked_sub(shift.ms)?;
         Some(ExpiryKey { ms, version: self.version, key: self.key.clone(), ..*series })
     }
 }
@@ -181,8 +181,11 @@ impl<'a> Candidates<'a> {
             self.clock.first_past(deadline, self.stretch.clone())?
         };
         if let Some(index) = index {
-            let position =
-                Position { deadline_ms: deadline.ms, version: row.version, key: row.key.clone() };
+            let position = Position {
+                deadline: ClusterTime::from_millis(deadline.ms),
+                version: row.version,
+                key: row.key.clone(),
+            };
             self.heads.entry((index, position)).or_default().push((row, shift));
         }
         Ok(())

@@ -25,7 +25,8 @@ use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope,
+    ClusterTime, Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope,
+    UnixTime,
 };
 use ratoon_store::commits::{index_at, last_commit, may_have_committed};
 use ratoon_store::error::{RequestError, StateError};
@@ -104,7 +105,7 @@ pub fn cursor_after(
         scope_hash: own_hash(view, scope)?,
         epoch: gaps::current(view)?,
         min_index: index,
-        min_ms: if index == applied.index { applied.time.monotonic_ms } else { 0 },
+        min_ms: if index == applied.index { applied.time.monotonic.as_millis() } else { 0 },
         ..FeedCursor::default()
     })
 }
@@ -119,7 +120,9 @@ pub fn start_watch(
     let index = match (from, scope.collection()) {
         (Revision::Now, _) => read::applied(view)?,
         (Revision::Index(index), _) => *index,
-        (Revision::Time(unix_ms), _) => index_at(view, *unix_ms)?.unwrap_or(0),
+        (Revision::Time(unix_ms), _) => {
+            index_at(view, UnixTime::from_millis(*unix_ms))?.unwrap_or(0)
+        }
         (Revision::Tag(tag), Some(name)) => {
             tag_row(view, &name, catalog::scope_id(view, scope)?, tag)?.at.index
         }
@@ -343,7 +346,9 @@ fn read_feed(
     }
     // The cursor has the commit time of that page's index. A different time means a different Raft
     // log.
-    if cursor.min_ms > 0 && !may_have_committed(view, cursor.min_index, cursor.min_ms)? {
+    if cursor.min_ms > 0
+        && !may_have_committed(view, cursor.min_index, ClusterTime::from_millis(cursor.min_ms))?
+    {
         let message = format!(
             "the log of {scope} has another entry at index {} than before",
             cursor.min_index
@@ -378,7 +383,7 @@ fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
 /// Whether the cursor's commit time is no longer stored. A feed then cannot tell if the cursor
 /// comes from a different Raft log.
 pub fn is_unprovable(cursor: &FeedCursor, view: &dyn View) -> Result<bool, StateError> {
-    Ok(cursor.min_ms > 0 && last_commit(view, cursor.min_ms)?.is_none())
+    Ok(cursor.min_ms > 0 && last_commit(view, ClusterTime::from_millis(cursor.min_ms))?.is_none())
 }
 
 /// Whether records or collections of a scope may have changed after an index.

@@ -77,7 +77,7 @@ pub fn read_page(
         },
         cursor: FeedCursor {
             min_index: applied.index,
-            min_ms: applied.time.monotonic_ms,
+            min_ms: applied.time.monotonic.as_millis(),
             ..cursor.clone()
         },
         events: Vec::new(),

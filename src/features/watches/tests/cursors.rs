@@ -9,6 +9,7 @@ use ratoon_mirrors::messages::PageRequest;
 use ratoon_mirrors::state;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::read::page_cursor::PageCursor;
 use ratoon_store::read::{self, ScanBudget, describe};
 use ratoon_store::tables::COLLECTIONS;
@@ -53,7 +54,7 @@ fn revealing_reads(view: &dyn View, asked: &str) -> String {
         ("scan", &read::scan(view, &asked, &scan).ok()),
         ("history", &read::history(view, &asked, &history).ok()),
         ("diff", &ratoon_branches::diff(view, &diff).ok()),
-        ("replication", &state::read_pages(view, FEATURES, &replication, 0).ok()),
+        ("replication", &state::read_pages(view, FEATURES, &replication, ClusterTime::ZERO).ok()),
         ("list", &read::list_collections(view, Some(&asked.namespace), &list, |_| true).ok()),
         ("watch", &feed::watch(view, &scope, &mut feed, false, size).ok()),
     ];

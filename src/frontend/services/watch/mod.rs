@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_core::features::watches;
 use ratoon_core::store::read::ScanBudget;
-use ratoon_model::limits::{KEY_BYTES_MAX, KIB, REPLICATION_HEARTBEAT_MS};
+use ratoon_model::limits::{KEY_BYTES_MAX, KIB, REPLICATION_HEARTBEAT};
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1::{WatchRequest, WatchResponse};
 use ratoon_model::proto::{consistency_from, revision_from};
@@ -30,7 +30,7 @@ use ratoon_node::StateView;
 
 /// The size limit for one response of a watch.
 const PAGE_SIZE: ScanBudget = ScanBudget { rows: 2_000, bytes: 512 * KIB as u64 };
-const HEARTBEAT: Duration = Duration::from_millis(2 * REPLICATION_HEARTBEAT_MS);
+const HEARTBEAT: Duration = REPLICATION_HEARTBEAT.saturating_mul(2);
 
 pub(super) struct Watcher {
     reads: Reads,

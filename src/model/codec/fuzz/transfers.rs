@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::codec::bulk::{BulkRequest, decode_bulk_request};
 use crate::limits::CHUNK_BYTES_MIN;
-use crate::types::Now;
+use crate::types::{Now, UnixTime};
 use ratoon_fuzz::{Target, Verdict};
 use ratoon_snapshot::proto::record::{decode_pull_record, encode_pull_record};
 use ratoon_snapshot::proto::sample::{CLUSTER, Content};
@@ -158,7 +158,7 @@ struct Puller<'a> {
 
 impl Puller<'_> {
     fn now() -> Now {
-        Now { monotonic_ms: 5, unix_ms: 1_000_000 }
+        Now { instant: Instant::from_millis(5), unix: UnixTime::from_millis(1_000_000) }
     }
 
     fn send(&mut self, input: receiver::Input) {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ratoon_model::codec::bulk::BulkFile;
 use ratoon_model::limits::{BULK_RATE_MIN, CHUNK_BYTES_MIN, CONNECTIONS_PER_IDENTITY_MAX, MIB};
 use ratoon_model::manifest::{self, is_immutable};
-use ratoon_model::types::{ClusterId, ConfState, NodeId, SnapshotId};
+use ratoon_model::types::{ClusterId, ConfState, NodeId, SnapshotId, UnixTime};
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
 use ratoon_snapshot::manifest::Part;
@@ -58,7 +58,7 @@ impl Source {
             is_immutable,
             chunk_bytes: CHUNK_BYTES_MIN,
             generation: 1,
-            created_unix_ms: 1,
+            created_at: UnixTime::from_millis(1),
         };
         let manifest = build_manifest(&directory, options, store.digests()).unwrap();
         let id = store.save(&directory, &manifest, ratoon_snapshot::Instant::ZERO).unwrap().id;

@@ -17,8 +17,8 @@ mod session;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_cli::console;
 use ratoon_cli::context::Context;
 use ratoon_cli::end::signal_with_grace;
@@ -26,7 +26,7 @@ use ratoon_cli::failure::{CliError, EXIT_SIGNAL};
 use ratoon_cli::node_commands::{DevArguments, DevVerb};
 use ratoon_client::{Client, Profile};
 use ratoon_harness::{ClusterOptions, Launcher};
-use ratoon_model::limits::ACCESS_TOKEN_TTL_MS_MAX;
+use ratoon_model::limits::ACCESS_TOKEN_TTL_MAX;
 use ratoon_model::proto::v1::CreateAccessTokenRequest;
 use ratoon_model::types::{Code, Failure, Name};
 use ratoon_runner::{ChaosCluster, Timeline};
@@ -217,7 +217,7 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
     let mut credentials = match saved {
         Some(saved) if is_valid(&saved.token, &listed) => saved,
         _ => {
-            let ttl = Duration::from_millis(ACCESS_TOKEN_TTL_MS_MAX);
+            let ttl = ACCESS_TOKEN_TTL_MAX;
             let created = client.create_access_token(&admin, ttl).await?;
             Credentials {
                 token: created.token,
@@ -236,7 +236,7 @@ async fn prepare(client: &Client, saved: Option<Credentials>) -> Result<Credenti
 async fn create_console_token(client: &Client) -> Result<String, CliError> {
     let request = CreateAccessTokenRequest {
         client: String::new(),
-        ttl_ms: ACCESS_TOKEN_TTL_MS_MAX,
+        ttl_ms: milliseconds(ACCESS_TOKEN_TTL_MAX),
         grants: console::READ_ONLY.map(String::from).into(),
     };
     Ok(client.call(request).await?.token)

@@ -98,8 +98,8 @@ impl DiskWork {
     }
 
     pub(super) fn retry_full(&mut self, context: &mut Context, now: Now) {
-        if self.is_full() && self.retry_due_at <= now.instant() {
-            self.retry_due_at = now.instant() + context.options.disk_retry_pause;
+        if self.is_full() && self.retry_due_at <= now.instant {
+            self.retry_due_at = now.instant + context.options.disk_retry_pause;
             let retries = self.full.iter().map(|ticket| Output::RetryDisk { ticket: *ticket });
             context.outputs.extend(retries);
         }
@@ -118,7 +118,7 @@ impl Pull {
         if let DiskResult::Full { reason } = result {
             self.disk.full.insert(ticket);
             self.disk.full_reason = reason;
-            self.disk.retry_due_at = now.instant() + context.options.disk_retry_pause;
+            self.disk.retry_due_at = now.instant + context.options.disk_retry_pause;
             return Ok(());
         }
 
@@ -140,7 +140,7 @@ impl Pull {
                 self.end_planning_if_inspected(context);
             }
             (Purpose::Inspect(part), DiskResult::Inspected(finding)) => {
-                self.source.last_progress_at = now.instant();
+                self.source.last_progress_at = now.instant;
                 self.handle_inspected(context, part, finding);
             }
             (Purpose::CheckSpace, DiskResult::Done) => self.begin_pulling(context),
@@ -338,9 +338,9 @@ impl Pull {
         if !is_dirty && !disk.persist_soon {
             return;
         }
-        let due_at = *disk.persist_due_at.get_or_insert(now.instant() + BITMAP_INTERVAL);
+        let due_at = *disk.persist_due_at.get_or_insert(now.instant + BITMAP_INTERVAL);
         let is_due =
-            disk.persist_soon || due_at <= now.instant() || dirty_bytes >= BITMAP_BYTES_INTERVAL;
+            disk.persist_soon || due_at <= now.instant || dirty_bytes >= BITMAP_BYTES_INTERVAL;
         if is_due && !disk.is_busy_with(Purpose::Persist) && !disk.is_busy_with(Purpose::Finish) {
             self.persist(context, Purpose::Persist);
         }
@@ -366,7 +366,7 @@ impl Pull {
             message_bytes: self.offer.message_bytes,
             counters: self.progress.counters,
             state: self.state.clone(),
-            finished_unix_ms: self.progress.finished_unix_ms,
+            finished_at: self.progress.finished_at,
             complete,
             verified,
             incomplete,

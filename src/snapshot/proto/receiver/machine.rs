@@ -8,7 +8,7 @@ use crate::proto::timing::Random;
 use crate::proto::{Now, PullCounters, PullRequest, Throttle};
 use crate::{
     ClusterId, FailureKind, Instant, SnapshotId, SnapshotOffer, SnapshotReference, TransferState,
-    TransferStatus,
+    TransferStatus, UnixTime,
 };
 
 use super::pull::{Pull, Stop};
@@ -92,7 +92,7 @@ impl Receiver {
             last_id: 0,
             options,
         };
-        Receiver { context, pull: None, last, leftovers_since: Some(now.instant()) }
+        Receiver { context, pull: None, last, leftovers_since: Some(now.instant) }
     }
 
     /// Returns the next output. After every input and timer, call this until it returns `None`.
@@ -105,7 +105,7 @@ impl Receiver {
             Input::Offer(offer) => self.handle_offer(now, offer, Pull::has_nothing_to_lose),
             Input::Demand(offer) => self.handle_offer(now, offer, |pull, _| !pull.has_all_bytes()),
             Input::Resume(staged) => self.resume(now, *staged),
-            Input::Limit(rate) => self.context.throttle.set_rate(now.instant(), rate),
+            Input::Limit(rate) => self.context.throttle.set_rate(now.instant, rate),
             Input::Pause(paused) => self.context.paused = paused,
             Input::Cancel => self.cancel(now),
             Input::GiveWay => self.give_way(now),
@@ -145,7 +145,7 @@ impl Receiver {
     /// because the next offer may share parts.
     fn remove_leftovers(&mut self, now: Now) {
         let leftovers_kept_for = self.context.options.leftovers_kept_for;
-        let is_due = |since: &mut Instant| *since + leftovers_kept_for <= now.instant();
+        let is_due = |since: &mut Instant| *since + leftovers_kept_for <= now.instant;
         if self.leftovers_since.take_if(is_due).is_some() {
             let ticket = self.context.next_id();
             let operation = DiskOperation::RemoveOthers { keep: None };
@@ -159,7 +159,7 @@ impl Receiver {
     pub fn reads_at(&self, now: Now) -> Option<Instant> {
         match self.active() {
             Some(pull) => pull.reads_at(&self.context, now),
-            None => Some(now.instant()),
+            None => Some(now.instant),
         }
     }
 
@@ -198,8 +198,8 @@ impl Receiver {
     }
 
     fn begin(&mut self, now: Now, mut offer: SnapshotOffer, mut counters: PullCounters) {
-        if counters.started_unix_ms == 0 {
-            counters.started_unix_ms = now.unix_ms;
+        if counters.started_at == UnixTime::ZERO {
+            counters.started_at = now.unix;
         }
         let embedded = offer.embedded.take();
         let pull = self.pull.insert(Pull::new(now, offer, counters));
@@ -289,7 +289,7 @@ impl Receiver {
         let ticket = self.context.next_id();
         let operation = DiskOperation::SaveStatus(Box::new(status));
         self.context.outputs.push_back(Output::Disk { ticket, operation });
-        self.leftovers_since = Some(now.instant());
+        self.leftovers_since = Some(now.instant);
     }
 
     fn active(&self) -> Option<&Pull> {

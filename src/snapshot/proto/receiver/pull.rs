@@ -10,7 +10,7 @@ use crate::proto::timing::RateMeter;
 use crate::proto::{Now, PullCounters};
 use crate::{
     EmbeddedSnapshot, FailureKind, Instant, NodeId, SnapshotOffer, SnapshotReference,
-    TransferState, TransferStatus,
+    TransferState, TransferStatus, UnixTime,
 };
 
 use super::chunk_tracker::ChunkTracker;
@@ -42,7 +42,7 @@ pub(super) struct Pull {
 pub(super) struct Progress {
     pub(super) counters: PullCounters,
     pub(super) rate: RateMeter,
-    pub(super) finished_unix_ms: u64,
+    pub(super) finished_at: UnixTime,
     report_due_at: Instant,
     /// Bytes received and parts inspected at the last report.
     reported: (u64, u32),
@@ -71,8 +71,8 @@ impl Pull {
             progress: Progress {
                 counters,
                 rate: RateMeter::default(),
-                finished_unix_ms: 0,
-                report_due_at: now.instant() + PROGRESS_INTERVAL,
+                finished_at: UnixTime::ZERO,
+                report_due_at: now.instant + PROGRESS_INTERVAL,
                 reported: (0, 0),
             },
         }
@@ -196,7 +196,7 @@ impl Pull {
     ) {
         self.close_connection(context);
         self.enter(state);
-        self.progress.finished_unix_ms = now.unix_ms;
+        self.progress.finished_at = now.unix;
         self.disk.forget_pending(context);
         if remove {
             let snapshot = self.offer.reference.id;
@@ -220,8 +220,8 @@ impl Pull {
     pub(super) fn handle_timer(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         self.disk.retry_full(context, now);
         self.handle_source_timer(context, now)?;
-        if self.progress.report_due_at <= now.instant() {
-            self.progress.report_due_at = now.instant() + PROGRESS_INTERVAL;
+        if self.progress.report_due_at <= now.instant {
+            self.progress.report_due_at = now.instant + PROGRESS_INTERVAL;
             if self.is_alive(context, now) {
                 context.emit(Event::Progress(Box::new(self.status(context, now))));
             }
@@ -236,7 +236,7 @@ impl Pull {
         let done = (self.progress.counters.received, self.disk.next_inspect);
         let has_moved = std::mem::replace(&mut self.progress.reported, done) != done;
         // At a low rate limit, the next read may be far in the future.
-        let waits_for_rate = context.throttle.ready_at(now.instant()).is_some();
+        let waits_for_rate = context.throttle.ready_at(now.instant).is_some();
         has_moved || self.has_all_bytes() || self.source.queued_ahead.is_some() || waits_for_rate
     }
 
@@ -246,7 +246,7 @@ impl Pull {
         if context.paused || self.disk.is_full() || unwritten >= self.unwritten_max(context) {
             return None;
         }
-        Some(context.throttle.ready_at(now.instant()).unwrap_or(now.instant()))
+        Some(context.throttle.ready_at(now.instant).unwrap_or(now.instant))
     }
 
     /// Maximum of received bytes that wait for the disk: up to half a chunk per stream. The queue
@@ -275,7 +275,7 @@ impl Pull {
             state: self.state.clone(),
             total_bytes: reference.total_bytes,
             done_bytes: if is_whole { reference.total_bytes } else { self.staged_bytes() },
-            bytes_per_second: self.progress.rate.bytes_per_second(now.instant()),
+            bytes_per_second: self.progress.rate.bytes_per_second(now.instant),
             resumed_from_bytes: counters.resumed_from,
             resumes: counters.resumes,
             resent_bytes: counters.resent,
@@ -284,8 +284,8 @@ impl Pull {
             received_bytes: counters.received,
             stall_reason: self.stall_reason(context, now),
             message_bytes: self.offer.message_bytes,
-            started_unix_ms: counters.started_unix_ms,
-            finished_unix_ms: self.progress.finished_unix_ms,
+            started_at: counters.started_at,
+            finished_at: self.progress.finished_at,
         }
     }
 
@@ -312,7 +312,7 @@ impl Pull {
                     format!("waiting for source {node}, which serves {ahead} other receivers first")
                 }
                 None => {
-                    let silence = now.instant() - self.source.last_progress_at;
+                    let silence = now.instant - self.source.last_progress_at;
                     if silence < Duration::from_secs(2) {
                         return String::new();
                     }

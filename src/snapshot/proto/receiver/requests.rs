@@ -175,7 +175,7 @@ impl Pull {
         } else {
             requests.manifest = None;
         }
-        self.requests.paused_until = now.instant() + PAUSE;
+        self.requests.paused_until = now.instant + PAUSE;
         self.source.complaints.broken_requests += 1;
         if self.source.complaints.broken_requests < BROKEN_REQUESTS_MAX {
             self.source.last_error = reason;
@@ -260,7 +260,7 @@ impl Pull {
                 return;
             }
             if self.requests.ranges.is_empty() {
-                self.source.last_progress_at = now.instant();
+                self.source.last_progress_at = now.instant;
             }
             let expected = ranges.iter().copied().collect();
             let request = context.request(attempt, PullRequest::Ranges { snapshot, ranges });
@@ -309,8 +309,8 @@ impl Pull {
         self.source.note_progress(now);
         self.source.queued_ahead = None;
         self.source.complaints.broken_requests = 0;
-        context.throttle.take(now.instant(), wire_bytes);
-        self.progress.rate.add(now.instant(), piece.bytes);
+        context.throttle.take(now.instant, wire_bytes);
+        self.progress.rate.add(now.instant, piece.bytes);
         self.progress.counters.received += piece.bytes;
 
         let snapshot = self.offer.reference.id;

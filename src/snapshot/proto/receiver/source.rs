@@ -93,9 +93,9 @@ impl SourceLink {
         SourceLink {
             sources: sources.iter().map(candidate).collect(),
             current: 0,
-            connection: Connection::Waiting { until: now.instant() },
+            connection: Connection::Waiting { until: now.instant },
             failures: 0,
-            last_progress_at: now.instant(),
+            last_progress_at: now.instant,
             blocked_since: None,
             gone_since: None,
             was_cut: false,
@@ -130,7 +130,7 @@ impl SourceLink {
 
     fn leave_unavailable(&mut self, now: Now) {
         if self.connection == Connection::Unavailable {
-            self.connection = Connection::Waiting { until: now.instant() };
+            self.connection = Connection::Waiting { until: now.instant };
         }
     }
 
@@ -152,7 +152,7 @@ impl SourceLink {
     }
 
     pub(super) fn note_progress(&mut self, now: Now) {
-        self.last_progress_at = now.instant();
+        self.last_progress_at = now.instant;
         self.gone_since = None;
         self.wants_new_offer = false;
         self.failures = 0;
@@ -167,7 +167,7 @@ impl Pull {
             return;
         }
         source.connection = Connection::Up { attempt };
-        source.last_progress_at = now.instant();
+        source.last_progress_at = now.instant;
         source.queued_ahead = None;
         if std::mem::take(&mut source.was_cut) && self.staged_bytes() > 0 {
             self.note_resumed();
@@ -194,12 +194,12 @@ impl Pull {
     pub(super) fn reconnect(&mut self, context: &mut Context, now: Now, reason: String) {
         let source = &mut self.source;
         source.last_error = reason;
-        source.gone_since.get_or_insert(now.instant());
+        source.gone_since.get_or_insert(now.instant);
         source.select_next();
         let ReceiverOptions { backoff_min, backoff_max, .. } = context.options;
         let pause = backoff_min.saturating_mul(2_u32.saturating_pow(source.failures));
         source.failures = source.failures.saturating_add(1);
-        let until = now.instant() + jittered(pause.min(backoff_max), &mut context.random);
+        let until = now.instant + jittered(pause.min(backoff_max), &mut context.random);
         source.connection = Connection::Waiting { until };
     }
 
@@ -228,7 +228,7 @@ impl Pull {
         source.complaints = Complaints::default();
         if source.select_next() {
             source.last_error = reason;
-            source.connection = Connection::Waiting { until: now.instant() };
+            source.connection = Connection::Waiting { until: now.instant };
             return Ok(());
         }
         if context.alternative.is_some() {
@@ -240,7 +240,7 @@ impl Pull {
             return Err(Stop::Failed { kind: FailureKind::BadSource, reason, remove: false });
         }
         source.last_error = reason;
-        source.gone_since.get_or_insert(now.instant());
+        source.gone_since.get_or_insert(now.instant);
         source.connection = Connection::Unavailable;
         self.request_new_offer(context, now);
         Ok(())
@@ -271,7 +271,7 @@ impl Pull {
             Connection::Connecting { .. } => Some(stalls_at),
             Connection::Up { .. } => {
                 let resumes_at = self.requests.paused_until();
-                Some(if resumes_at > now.instant() { resumes_at.min(stalls_at) } else { stalls_at })
+                Some(if resumes_at > now.instant { resumes_at.min(stalls_at) } else { stalls_at })
             }
             Connection::Unavailable => None,
         };
@@ -289,7 +289,7 @@ impl Pull {
         }
         let stall_timeout = context.options.stall_timeout;
         if let Some(since) = self.source.blocked_since {
-            if since + stall_timeout <= now.instant() {
+            if since + stall_timeout <= now.instant {
                 // While this node cannot read, the source should serve others.
                 self.source.was_cut |= self.source.is_up();
                 self.close_connection(context);
@@ -298,8 +298,8 @@ impl Pull {
         }
         self.end_grace_period(context, now)?;
         if !self.awaits_source(context, now) {
-            self.source.last_progress_at = now.instant();
-        } else if self.source.last_progress_at + stall_timeout <= now.instant() {
+            self.source.last_progress_at = now.instant;
+        } else if self.source.last_progress_at + stall_timeout <= now.instant {
             self.source.was_cut |= self.source.is_up();
             self.close_connection(context);
             let reason = format!("no data for {} s", stall_timeout.as_millis().div_ceil(1000));
@@ -310,7 +310,7 @@ impl Pull {
 
     /// Whether the source is responsible for the current lack of data.
     fn awaits_source(&self, context: &Context, now: Now) -> bool {
-        let may_read = || self.reads_at(context, now).is_some_and(|at| at <= now.instant());
+        let may_read = || self.reads_at(context, now).is_some_and(|at| at <= now.instant);
         match self.source.connection {
             Connection::Connecting { .. } => true,
             Connection::Up { .. } => {
@@ -325,14 +325,14 @@ impl Pull {
     /// snapshot, once per grace period.
     fn end_grace_period(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         let grace = context.options.grace;
-        let is_over = |since: Instant| since + grace <= now.instant();
+        let is_over = |since: Instant| since + grace <= now.instant;
         if !self.source.gone_since.is_some_and(is_over) {
             return Ok(());
         }
         if context.alternative.is_some() {
             return Err(Stop::Replaced);
         }
-        self.source.gone_since = Some(now.instant());
+        self.source.gone_since = Some(now.instant);
         self.source.wants_new_offer = false;
         self.source.sources.iter_mut().for_each(Candidate::readmit_if_missing);
         self.source.leave_unavailable(now);
@@ -343,16 +343,16 @@ impl Pull {
     /// Connects, and sends all requests that have become possible.
     pub(super) fn advance_source(&mut self, context: &mut Context, now: Now) {
         let is_blocked = context.paused || self.disk.is_full();
-        let since = self.source.blocked_since.unwrap_or(now.instant());
+        let since = self.source.blocked_since.unwrap_or(now.instant);
         self.source.blocked_since = is_blocked.then_some(since);
         if is_blocked || !self.needs_source() {
             return;
         }
         match self.source.connection {
-            Connection::Waiting { until } if until <= now.instant() => {
+            Connection::Waiting { until } if until <= now.instant => {
                 self.connect(context, now);
             }
-            Connection::Up { attempt } if self.requests.paused_until() <= now.instant() => {
+            Connection::Up { attempt } if self.requests.paused_until() <= now.instant => {
                 match self.state {
                     TransferState::Offered | TransferState::FetchingManifest => {
                         self.request_manifest(context, attempt);
@@ -368,7 +368,7 @@ impl Pull {
     fn connect(&mut self, context: &mut Context, now: Now) {
         let attempt = context.next_id();
         self.source.connection = Connection::Connecting { attempt };
-        self.source.last_progress_at = now.instant();
+        self.source.last_progress_at = now.instant;
         if self.state == TransferState::Offered {
             self.enter(TransferState::FetchingManifest);
         }

@@ -14,7 +14,7 @@ use super::*;
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::proto::sample::{CLUSTER, Content};
 use crate::proto::{ByteRange, Now};
-use crate::{EmbeddedSnapshot, SnapshotReference, TransferState};
+use crate::{EmbeddedSnapshot, Instant, SnapshotReference, TransferState, UnixTime};
 
 const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 
@@ -41,7 +41,11 @@ impl Script {
             ("s2", Content::random(50, &[CHUNK, 600], 2)),
         ];
         Script {
-            receiver: Receiver::new(options, None, Now { monotonic_ms: 0, unix_ms: 0 }),
+            receiver: Receiver::new(
+                options,
+                None,
+                Now { instant: Instant::ZERO, unix: UnixTime::ZERO },
+            ),
             now_ms: 0,
             contents,
             attempt: 0,
@@ -53,7 +57,7 @@ impl Script {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic_ms: self.now_ms, unix_ms: self.now_ms }
+        Now { instant: Instant::from_millis(self.now_ms), unix: UnixTime::from_millis(self.now_ms) }
     }
 
     fn content(&self, name: &str) -> Result<Content, Box<dyn StdError>> {
@@ -555,7 +559,7 @@ fn a_low_rate_limit_does_not_time_out_the_source() {
     script.chunk(None, false).expect("it was requested");
     script.run_disk(None);
     let mut text = String::new();
-    while script.receiver.reads_at(script.now()).is_none_or(|at| at > script.now().instant()) {
+    while script.receiver.reads_at(script.now()).is_none_or(|at| at > script.now().instant) {
         script.now_ms += 1_000;
         let now = script.now();
         script.receiver.handle_timer(now);

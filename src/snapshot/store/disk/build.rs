@@ -9,7 +9,7 @@ use super::files::{identify, open_part_file, sum_file};
 use crate::limits::MANIFEST_PARTS_MAX;
 use crate::manifest::{Manifest, Part, bounded};
 use crate::store::{DigestCache, StoreError, Sums};
-use crate::{ClusterId, Index, Term};
+use crate::{ClusterId, Index, Term, UnixTime};
 
 /// Inputs of [`build_manifest`] besides the files. See [`Manifest`] for the common fields.
 #[derive(Clone, Debug)]
@@ -20,7 +20,7 @@ pub struct BuildOptions {
     pub term: Term,
     pub metadata: Bytes,
     pub chunk_bytes: u32,
-    pub created_unix_ms: u64,
+    pub created_at: UnixTime,
     /// Whether the file with this name never changes. Its checksums are then cached.
     pub is_immutable: fn(&str) -> bool,
     /// The generation of the state. Change it when the state is replaced, because the new state may
@@ -65,8 +65,8 @@ pub fn build_manifest(
         let Sums { bytes, digest, chunk_crc32c } = sum_part(directory, &name, &options, cache)?;
         parts.push(Part { name, bytes, digest, chunk_crc32c });
     }
-    let BuildOptions { cluster, index, term, metadata, chunk_bytes, created_unix_ms, .. } = options;
-    let manifest = Manifest { cluster, index, term, metadata, chunk_bytes, parts, created_unix_ms };
+    let BuildOptions { cluster, index, term, metadata, chunk_bytes, created_at, .. } = options;
+    let manifest = Manifest { cluster, index, term, metadata, chunk_bytes, parts, created_at };
     manifest.validate()?;
     let names: Vec<&str> = manifest.parts.iter().map(|part| part.name.as_str()).collect();
     cache.keep_only(&names);

@@ -21,7 +21,7 @@ use crate::proto::{ChunkSet, PartialChunk, PullCounters, PullRecord};
 use crate::store::MemorySnapshotStore;
 use crate::{
     ClusterId, Digest, Instant, NodeId, SnapshotId, SnapshotReference, SnapshotSource,
-    TransferState,
+    TransferState, UnixTime,
 };
 
 const CLUSTER: ClusterId = ClusterId([3; 16]);
@@ -72,7 +72,7 @@ fn build_options(index: u64, generation: u64) -> BuildOptions {
         chunk_bytes: CHUNK_BYTES_MIN,
         generation,
         is_immutable,
-        created_unix_ms: index,
+        created_at: UnixTime::from_millis(index),
     }
 }
 
@@ -358,7 +358,7 @@ fn manifest_of(index: u64, files: &[(&str, Vec<u8>)]) -> Manifest {
         metadata: Bytes::new(),
         chunk_bytes: CHUNK_BYTES_MIN,
         parts: files.iter().map(part).collect(),
-        created_unix_ms: 0,
+        created_at: UnixTime::ZERO,
     }
 }
 
@@ -399,7 +399,7 @@ impl Staged {
             message_bytes: 0,
             counters: PullCounters::default(),
             state: TransferState::Pulling,
-            finished_unix_ms: 0,
+            finished_at: UnixTime::ZERO,
             complete: ChunkSet::new(parts),
             verified: ChunkSet::new(parts),
             incomplete: Vec::new(),
@@ -734,8 +734,8 @@ fn the_status_of_the_last_pull_is_kept_and_counts_as_missing_once_corrupt() {
         received_bytes: 70,
         stall_reason: String::new(),
         message_bytes: 100,
-        started_unix_ms: 1,
-        finished_unix_ms: 2,
+        started_at: UnixTime::from_millis(1),
+        finished_at: UnixTime::from_millis(2),
     };
     staging.save_status(&status).unwrap();
     assert_eq!(open_staging(root.path()).last_status(), Some(status));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::limits::CHUNK_BYTES_MIN;
 use ratoon_model::manifest;
-use ratoon_model::types::ConfState;
+use ratoon_model::types::{ConfState, UnixTime};
 use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
 use ratoon_snapshot::proto::receiver::{Finding, RecordedPart};
 use ratoon_snapshot::proto::record::{encode_last_status, encode_pull_record};
@@ -36,7 +36,7 @@ fn manifest() -> Manifest {
         metadata: manifest::metadata(&ConfState { voters: vec![1], ..ConfState::default() }),
         chunk_bytes: CHUNK_BYTES_MIN,
         parts: vec![part("000010.sst"), part("CURRENT")],
-        created_unix_ms: 1,
+        created_at: UnixTime::from_millis(1),
     }
 }
 
@@ -54,7 +54,7 @@ fn record(id: Digest, manifest_bytes: usize) -> PullRecord {
         message_bytes: 100,
         counters: PullCounters { received: 10, ..PullCounters::default() },
         state: TransferState::Pulling,
-        finished_unix_ms: 0,
+        finished_at: UnixTime::ZERO,
         complete: ChunkSet::new(2),
         verified: ChunkSet::new(2),
         incomplete: vec![IncompletePart { part: 0, chunks: ChunkSet::new(1) }],
@@ -80,8 +80,8 @@ fn status(id: Digest) -> TransferStatus {
         received_bytes: 70,
         stall_reason: String::new(),
         message_bytes: 100,
-        started_unix_ms: 1,
-        finished_unix_ms: 2,
+        started_at: UnixTime::from_millis(1),
+        finished_at: UnixTime::from_millis(2),
     }
 }
 

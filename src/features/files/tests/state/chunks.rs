@@ -8,6 +8,7 @@ use ratoon_files::state::read;
 use ratoon_model::pack::{Pack, PackId, StoredChunk};
 use ratoon_model::proto::internal::v1::{AddChunks, HoldPacks, NewPack, SweepChunks};
 use ratoon_model::proto::v1::ChunkList;
+use ratoon_model::types::ClusterTime;
 use ratoon_testkit::*;
 
 const UPLOAD_MS: u64 = 100;
@@ -18,7 +19,8 @@ fn chunk(content: &'static str) -> Chunk {
 }
 
 fn new_pack(deadline_ms: u64, chunks: &[&Chunk]) -> (PackId, NewPack) {
-    let pack = Pack::new(deadline_ms, chunks.iter().copied().cloned().collect());
+    let pack =
+        Pack::new(ClusterTime::from_millis(deadline_ms), chunks.iter().copied().cloned().collect());
     let index = pack.pieces[0].clone();
     (pack.id, NewPack { deadline_ms, index, holders: vec![1], store: String::new() })
 }
@@ -177,7 +179,7 @@ fn the_last_holder_of_a_pack_stays_until_the_corruption_is_certain() {
 fn the_bytes_that_compression_saves_are_counted() {
     let mut replica = Replica::new();
     let text = Chunk::new("text ".repeat(200).into(), false).unwrap();
-    let pack = Pack::of_stored(u64::MAX, vec![StoredChunk::new(text)]);
+    let pack = Pack::of_stored(ClusterTime::MAX, vec![StoredChunk::new(text)]);
     let new = NewPack { index: pack.pieces[0].clone(), ..new_pack(u64::MAX, &[]).1 };
 
     add_pack(&mut replica, new).unwrap();

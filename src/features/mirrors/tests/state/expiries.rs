@@ -3,6 +3,7 @@
 use ratoon_core::FEATURES;
 use ratoon_mirrors::state::messages::WantedRange;
 use ratoon_mirrors::state::messages::wanted_range::Kind;
+use ratoon_model::types::ClusterTime;
 use ratoon_store::catalog;
 
 use super::*;
@@ -12,7 +13,9 @@ const TTL_MS: u64 = 1_000_000;
 /// Gives `m` the next page of a source whose clock is ahead.
 fn follow_ahead(replica: &mut Replica, ahead_ms: u64) {
     let request = replica.replication("m").1.unwrap();
-    let mut page = source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
+    let mut page = source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO)
+        .unwrap()
+        .remove(0);
     page.time.as_mut().unwrap().ms += ahead_ms.cast_signed();
     replica.receive("m", &page.encode_to_vec()).unwrap();
 }
@@ -62,8 +65,9 @@ fn a_record_that_has_expired_in_a_mirror_stays_expired_after_a_promotion() {
         if has_staged_rows {
             replica.edit("c", "e1=staged");
             let request = replica.replication("m").1.unwrap();
-            let page =
-                source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
+            let page = source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO)
+                .unwrap()
+                .remove(0);
             replica.receive("m", &Page { caught_up: false, ..page }.encode_to_vec()).unwrap();
         }
         replica.run(Command::set_quota("default", 1)).unwrap();
@@ -173,7 +177,9 @@ fn garbage_collection_during_a_comparison_loses_no_record_that_is_about_to_retur
                 }
                 let request = replica.replication("m").1.unwrap();
                 let mut page =
-                    source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
+                    source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO)
+                        .unwrap()
+                        .remove(0);
                 if pages == 0 {
                     let collection_id = catalog::scope_id(&replica.view(), &scope("c")).unwrap();
                     let all =

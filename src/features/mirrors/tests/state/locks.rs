@@ -1,5 +1,8 @@
 //! Locks across a promotion.
 
+use std::time::Duration;
+
+use ratoon_api::parse::milliseconds;
 use ratoon_testkit::*;
 
 use super::change;
@@ -27,7 +30,8 @@ fn a_promoted_mirror_grants_no_lock_until_the_holders_at_its_source_have_given_u
         assert_refused(replica.run(lock_name("c", "cron").renew_request(fence)), Code::ReadOnly);
 
         let cron = lock_name("m", "cron");
-        replica.clock_ms += LockTtl::from_ms(1_000).unwrap().reserved_ms() - 1;
+        replica.clock_ms +=
+            milliseconds(LockTtl::new(Duration::from_secs(1)).unwrap().reserved_for()) - 1;
         assert_refused(replica.acquire(&cron), Code::ConditionFailed);
         replica.clock_ms += 1;
         assert!(replica.acquire(&cron).unwrap() > fence);

@@ -14,6 +14,7 @@ use ratoon_model::kv::Family;
 use ratoon_model::proto::decode_bounded;
 use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
 use ratoon_model::proto::v1::{self, ReplicationState};
+use ratoon_model::types::ClusterTime;
 use ratoon_store::{Planner, RequestError, read};
 use ratoon_testkit::charges::{filling, used};
 use ratoon_testkit::feeds::Watch;
@@ -114,9 +115,14 @@ fn a_source_whose_clock_is_behind_the_watermark_is_verified_at_the_watermark() {
         replica.follow("m").unwrap();
         replica.run(change("m", ReplicationAction::Verify)).unwrap();
         let request = replica.replication("m").1.unwrap();
-        let mut page = source::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms)
-            .unwrap()
-            .remove(0);
+        let mut page = source::read_pages(
+            &replica.view(),
+            FEATURES,
+            &request,
+            ClusterTime::from_millis(replica.clock_ms),
+        )
+        .unwrap()
+        .remove(0);
         // The source's sum lacks `e`, and an outage has left its clock before the expiry.
         page.time.as_mut().unwrap().ms -= 1_500;
         replica.receive("m", &page.encode_to_vec()).unwrap();
@@ -132,8 +138,13 @@ fn a_sum_of_the_source_omits_what_has_expired_at_the_watermark_of_the_receiver()
     let sum_with_watermark_ahead = |replica: &Replica, ms: i64| {
         let mut request = replica.replication("m").1.unwrap();
         request.wanted[0].watermark_time.as_mut().unwrap().ms += ms;
-        let pages =
-            source::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms).unwrap();
+        let pages = source::read_pages(
+            &replica.view(),
+            FEATURES,
+            &request,
+            ClusterTime::from_millis(replica.clock_ms),
+        )
+        .unwrap();
         pages[0].ranges[0].sum.clone()
     };
     let without_record = sum_with_watermark_ahead(&replica, 0);
@@ -170,7 +181,13 @@ fn a_mirror_that_starts_over_compares_its_clocks_with_the_present_time_of_a_fenc
     let following = replica.replication("m").1.unwrap();
     let starting = PageRequest { cursor: None, from_index: 0, ..following.clone() };
     let [fence_ms, present_ms] = [following, starting].map(|request| {
-        source::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms).unwrap()[0]
+        source::read_pages(
+            &replica.view(),
+            FEATURES,
+            &request,
+            ClusterTime::from_millis(replica.clock_ms),
+        )
+        .unwrap()[0]
             .time
             .unwrap()
             .ms
@@ -260,9 +277,13 @@ fn reads_of_a_mirror_go_by_the_index_and_time_of_its_source() {
     replica.clock_ms += 5_000;
     let version = replica.put("a", "2");
     let written_ms = replica.clock_ms;
-    let pages =
-        source::read_pages(&replica.view(), FEATURES, &replica.replication("m").1.unwrap(), 0)
-            .unwrap();
+    let pages = source::read_pages(
+        &replica.view(),
+        FEATURES,
+        &replica.replication("m").1.unwrap(),
+        ClusterTime::ZERO,
+    )
+    .unwrap();
     for revision in [Revision::SourceIndex(version), Revision::Within(4_000)] {
         assert_refused(replica.shown_at("m", revision), Code::MirrorBehind);
     }
@@ -286,8 +307,9 @@ fn a_source_that_was_started_from_an_old_disk_stops_its_mirror() {
     restored.clock_ms += 9;
     restored.edit("c", &["b=new"; 20].join(" "));
     let request = replica.replication("m").1.unwrap();
-    let failure =
-        Failure::from(source::read_pages(&restored.view(), FEATURES, &request, 0).unwrap_err());
+    let failure = Failure::from(
+        source::read_pages(&restored.view(), FEATURES, &request, ClusterTime::ZERO).unwrap_err(),
+    );
     replica.run(Command::report_replication_failure(&scope("m"), request.step, &failure)).unwrap();
     assert_eq!(replica.replication("m").1, None);
     assert_refused(replica.run(start("m", "c", 0)), Code::Diverged);
@@ -319,7 +341,9 @@ fn a_cursor_that_the_source_cannot_prove_leads_to_a_comparison_before_any_public
         replica.run(command).unwrap();
         for _ in 0..6 {
             let Some(request) = replica.replication("m").1 else { break };
-            for page in source::read_pages(&restored.view(), FEATURES, &request, 0).unwrap() {
+            for page in
+                source::read_pages(&restored.view(), FEATURES, &request, ClusterTime::ZERO).unwrap()
+            {
                 replica.receive("m", &page.encode_to_vec()).unwrap();
                 let shown = replica.shown("m");
                 assert!(["a=1 b=1 lost=1", "a=new b=2"].contains(&&*shown), "{shown}");
@@ -338,7 +362,10 @@ fn a_cursor_that_is_older_than_an_entry_before_it_stops_its_mirror() {
     forget_commit_times(&mut restored);
     restored.edit("c", &["b=new"; 100].join(" "));
     let request = replica.replication("m").1.unwrap();
-    assert_refused(source::read_pages(&restored.view(), FEATURES, &request, 0), Code::Diverged);
+    assert_refused(
+        source::read_pages(&restored.view(), FEATURES, &request, ClusterTime::ZERO),
+        Code::Diverged,
+    );
 }
 
 #[test]
@@ -350,7 +377,10 @@ fn a_source_without_history_proves_the_cursor_of_a_slow_mirror() {
         replica.edit("c", "a=2");
     }
     let request = replica.replication("m").1.unwrap();
-    assert!(!source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap()[0].has_gap);
+    assert!(
+        !source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO).unwrap()[0]
+            .has_gap
+    );
 }
 
 #[test]
@@ -479,7 +509,9 @@ fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_
     let site = replica.create_client("site", &["copy=own"]);
     let refusal = (0..3).find_map(|_| {
         let request = replica.replication("copy/").1.unwrap();
-        let page = source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
+        let page = source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO)
+            .unwrap()
+            .remove(0);
         let page = page.encode_to_vec().into();
         let receive =
             ReceivePage { scope: "copy".into(), step: request.step, page, ..Default::default() };
@@ -558,7 +590,9 @@ mod fuzz {
     #[test]
     fn pages() {
         let (replica, request) = behind();
-        let page = source::read_pages(&replica.view(), FEATURES, &request, 0).unwrap().remove(0);
+        let page = source::read_pages(&replica.view(), FEATURES, &request, ClusterTime::ZERO)
+            .unwrap()
+            .remove(0);
         Target::new("replication-page", vec![("changes", page.encode_to_vec())]).run(|input| {
             let mut replica = replica.fork();
             let received = replica.receive("m", input);
@@ -577,8 +611,8 @@ mod fuzz {
             |input| {
                 let request = decode_bounded("request", Bytes::copy_from_slice(input));
                 let pages = request.map_err(RequestError::from).and_then(|request| {
-                    source::prepare(&view, &request, 0)?;
-                    source::read_pages(&view, FEATURES, &request, 0)
+                    source::prepare(&view, &request, ClusterTime::ZERO)?;
+                    source::read_pages(&view, FEATURES, &request, ClusterTime::ZERO)
                 });
                 assert!(!matches!(pages, Err(RequestError::State(_))), "{pages:?}");
                 Verdict::of(&pages)
@@ -599,7 +633,13 @@ fn a_page_with_very_many_deleted_ranges_leads_to_one_comparison() {
             .unwrap();
     }
     let request = replica.replication("m").1.unwrap();
-    let pages = source::read_pages(&replica.view(), FEATURES, &request, replica.clock_ms).unwrap();
+    let pages = source::read_pages(
+        &replica.view(),
+        FEATURES,
+        &request,
+        ClusterTime::from_millis(replica.clock_ms),
+    )
+    .unwrap();
     assert_eq!(pages[0].invalidated.len(), 300);
     replica.receive("m", &pages[0].encode_to_vec()).unwrap();
     assert_eq!(replica.replication("m").1.unwrap().wanted.len(), 1);
