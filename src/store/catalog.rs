@@ -25,7 +25,7 @@ use super::tables::{
 };
 
 pub fn require_namespace(view: &dyn View, name: &Name) -> Result<Namespace, RequestError> {
-    NAMESPACES.get(view, &name)?.ok_or_else(|| {
+    NAMESPACES.get(view, name)?.ok_or_else(|| {
         Failure::new(Code::NamespaceNotFound, format!("there is no namespace {name}")).into()
     })
 }
@@ -40,7 +40,7 @@ pub fn source_of(view: &dyn View, clone: &Namespace) -> Result<Option<Name>, Sta
 }
 
 pub fn collection(view: &dyn View, name: &CollectionName) -> Result<CollectionEntry, RequestError> {
-    COLLECTIONS.get(view, &name)?.ok_or_else(|| {
+    COLLECTIONS.get(view, name)?.ok_or_else(|| {
         Failure::new(Code::CollectionNotFound, format!("there is no collection {name}")).into()
     })
 }

@@ -20,7 +20,7 @@ use super::transaction::Transaction;
 const EXPIRED_PER_ENTRY_MAX: usize = 16;
 
 pub fn deadline_of(view: &dyn View, owner: &Expiring) -> Result<Option<RunningTime>, StateError> {
-    Ok(DEADLINES.get(view, &owner)?.map(|Deadline(end)| end))
+    Ok(DEADLINES.get(view, owner)?.map(|Deadline(end)| end))
 }
 
 /// The owners whose deadlines have passed, and that the next `Expire` therefore expires.

@@ -28,5 +28,5 @@ pub fn put_entry(tx: &mut Transaction<'_>, name: &CollectionName, id: LayerId, l
         watermark: layer.frozen.map(|frozen| frozen.watermark),
         staged: layer.staging.map(|staging| staging.version),
     };
-    COLLECTIONS.put(tx, &name, &entry);
+    COLLECTIONS.put(tx, name, &entry);
 }

@@ -26,7 +26,7 @@ use super::transaction::Transaction;
 /// The index at which the namespace that now has this name was created; None if there is no such
 /// namespace.
 pub fn created_index(view: &dyn View, namespace: &Name) -> Result<Option<Index>, StateError> {
-    let row = NAMESPACES.get(view, &namespace)?;
+    let row = NAMESPACES.get(view, namespace)?;
     Ok(row.map(|row| row.created_index))
 }
 

@@ -49,7 +49,7 @@ pub fn set_protection(
         let count = &mut tx.state.counters.protected_namespaces;
         *count = count.saturating_sub(1);
     }
-    NAMESPACES.put(tx, &namespace, &row);
+    NAMESPACES.put(tx, namespace, &row);
     Ok(())
 }
 
@@ -85,7 +85,7 @@ pub fn require_unprotected_clones<'a>(
 }
 
 pub fn is_protected(tx: &Transaction<'_>, namespace: &Name) -> Result<bool, StateError> {
-    let row = NAMESPACES.get(tx, &namespace)?;
+    let row = NAMESPACES.get(tx, namespace)?;
     Ok(row.is_some_and(|row| row.is_protected()))
 }
 

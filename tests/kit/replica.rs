@@ -67,6 +67,12 @@ pub const SMALL: StepSizes = StepSizes { rows: 4, bytes: 1_000, times: 3, layers
 
 pub const FOUNDED_MS: u64 = 1_000_000;
 
+impl Default for Replica {
+    fn default() -> Replica {
+        Replica::new()
+    }
+}
+
 impl Replica {
     /// The only replica of a new cluster.
     pub fn new() -> Replica {

@@ -77,7 +77,7 @@ pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestE
     idempotency::forget_idempotency_keys(tx, name)?;
     tokens::revoke_tokens(tx, Some(name))?;
     guests::end_invitations_of(tx, name);
-    CLIENTS.delete(tx, &name);
+    CLIENTS.delete(tx, name);
     Arc::make_mut(&mut tx.state.register).clients.remove(name);
     Ok(())
 }

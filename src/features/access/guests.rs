@@ -68,7 +68,7 @@ pub fn invite(
     }
     let row = catalog::require_namespace(tx, namespace)?;
     let guests = invited.iter().map(|(guest, _)| guest.name.to_string()).collect();
-    NAMESPACES.put(tx, &namespace, &Namespace { guests, ..row });
+    NAMESPACES.put(tx, namespace, &Namespace { guests, ..row });
     for (guest, permission) in invited {
         put_invitation(tx, &guest.name, namespace, permission);
     }

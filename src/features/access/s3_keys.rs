@@ -29,7 +29,7 @@ pub fn s3_client(
     register: &Register,
     name: &Name,
 ) -> Result<Option<(RegisteredClient, String)>, StateError> {
-    let Some(key) = S3_KEYS.get(view, &name)? else {
+    let Some(key) = S3_KEYS.get(view, name)? else {
         return Ok(None);
     };
     let signer = register.signer(name, &S3KeyHash::of(&key));
@@ -48,7 +48,7 @@ pub fn set_s3_key(tx: &mut Transaction<'_>, key: &S3Key) -> Result<(), RequestEr
 }
 
 pub fn revoke_s3_key(tx: &mut Transaction<'_>, client: &Name) {
-    S3_KEYS.delete(tx, &client);
+    S3_KEYS.delete(tx, client);
     s3_keys_mut(tx).remove(client);
 }
 

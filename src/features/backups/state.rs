@@ -111,7 +111,7 @@ pub fn backup_command(
         }
     };
 
-    BACKUPS.put(tx, &url, &row);
+    BACKUPS.put(tx, url, &row);
     Ok(())
 }
 

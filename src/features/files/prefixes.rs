@@ -87,7 +87,7 @@ pub fn split_key<'a>(namespace: &Name, key: &'a str) -> Option<(CollectionName, 
 }
 
 pub fn has_collection(view: &dyn View, prefix: &CollectionName) -> Result<bool, StateError> {
-    Ok(COLLECTIONS.get(view, &prefix)?.is_some())
+    Ok(COLLECTIONS.get(view, prefix)?.is_some())
 }
 
 pub fn place_of(view: &dyn View, prefix: &CollectionName) -> Result<Place, RequestError> {
@@ -278,7 +278,7 @@ fn list_key(view: &dyn View, namespace: &Name) -> Result<Name, RequestError> {
 
 /// Whether a namespace has clones. False for a namespace that was dropped.
 fn has_clones(view: &dyn View, name: &Name) -> Result<bool, StateError> {
-    let Some(own) = NAMESPACES.get(view, &name)? else {
+    let Some(own) = NAMESPACES.get(view, name)? else {
         return Ok(false);
     };
     for row in NAMESPACES.scan().rows(view) {

@@ -125,13 +125,13 @@ pub fn set_quota(
     pattern: &NamespacePattern,
     bytes_max: u64,
 ) -> Result<(), RequestError> {
-    match (ACCOUNTS.get(tx, &pattern)?, bytes_max) {
+    match (ACCOUNTS.get(tx, pattern)?, bytes_max) {
         (None, 0) => {}
         (Some(_), 0) => {
-            ACCOUNTS.delete(tx, &pattern);
+            ACCOUNTS.delete(tx, pattern);
             tx.state.counters.quotas -= 1;
         }
-        (Some(account), _) => ACCOUNTS.put(tx, &pattern, &Account { bytes_max, ..account }),
+        (Some(account), _) => ACCOUNTS.put(tx, pattern, &Account { bytes_max, ..account }),
         (None, _) => {
             if tx.state.counters.quotas >= NAMESPACES_MAX as u64 {
                 return Err(limit_reached("quotas", NAMESPACES_MAX as u64).into());
@@ -141,7 +141,7 @@ pub fn set_quota(
             for charge in charges.into_values() {
                 account.charge += charge;
             }
-            ACCOUNTS.put(tx, &pattern, &account);
+            ACCOUNTS.put(tx, pattern, &account);
             tx.state.counters.quotas += 1;
         }
     }

@@ -269,7 +269,7 @@ pub fn drop_slot(tx: &mut Transaction<'_>, name: CollectionName) -> Result<(), R
 
 /// Returns the slot with this name, if it exists. Fails if the client may not change it.
 fn own_slot(tx: &Transaction<'_>, name: &CollectionName) -> Result<Option<Slot>, RequestError> {
-    let slot = SLOTS.get(tx, &name)?;
+    let slot = SLOTS.get(tx, name)?;
     if let Some(slot) = &slot
         && !slot.client.is_empty()
     {
@@ -307,7 +307,7 @@ pub fn mark_lost_slots(
     let slots = Slots::load(tx)?;
     for (name, slot) in slots.of(tx, layer)? {
         if slot.index.max(slot.lost_to) < lost_to {
-            SLOTS.put(tx, &name, &Slot { lost_to, ..slot.clone() });
+            SLOTS.put(tx, name, &Slot { lost_to, ..slot.clone() });
         }
     }
     Ok(())

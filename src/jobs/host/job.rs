@@ -71,10 +71,13 @@ pub struct JobKind {
 pub enum Runs {
     OnEveryNode(fn(Arc<dyn Host>) -> Box<dyn Job>),
     /// The leader runs the jobs that the function lists, for as long as it lists them.
-    OnLeader(fn(&Arc<dyn Host>) -> Result<Vec<Assignment>, Failure>),
+    OnLeader(ListAssignments),
     /// A node runs it while a client waits.
     OnRequest,
 }
+
+type ListAssignments = fn(&Arc<dyn Host>) -> Result<Vec<Assignment>, Failure>;
+type CreateJob = Box<dyn FnOnce(Arc<dyn Host>) -> Box<dyn Job> + Send>;
 
 /// One job that the leader should run.
 pub struct Assignment {
@@ -82,7 +85,7 @@ pub struct Assignment {
     pub subject: String,
     /// If this changes, a new job replaces the running one.
     pub started_index: Index,
-    pub create: Box<dyn FnOnce(Arc<dyn Host>) -> Box<dyn Job> + Send>,
+    pub create: CreateJob,
 }
 
 impl JobKind {

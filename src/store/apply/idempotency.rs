@@ -70,7 +70,7 @@ fn note_use(tx: &mut Transaction<'_>, client: Name, key: u64) -> Result<(), Stat
 }
 
 pub fn forget_idempotency_keys(tx: &mut Transaction<'_>, client: &Name) -> Result<(), StateError> {
-    for (number, used) in USED_KEYS.of(&client).all(tx)? {
+    for (number, used) in USED_KEYS.of(client).all(tx)? {
         forget_key(tx, client, number, used);
     }
     Ok(())

@@ -65,7 +65,7 @@ fn add_namespace(
     name: &Name,
     source: Option<SourceNamespace>,
 ) -> Result<(), RequestError> {
-    if NAMESPACES.get(tx, &name)?.is_some() {
+    if NAMESPACES.get(tx, name)?.is_some() {
         let message = format!("namespace {name} exists already");
         return Err(Failure::new(Code::AlreadyExists, message).into());
     }
@@ -75,7 +75,7 @@ fn add_namespace(
     let created_index = tx.index();
     let created_at = tx.time().unix;
     let row = Namespace { created_index, created_at, source, ..Namespace::default() };
-    NAMESPACES.put(tx, &name, &row);
+    NAMESPACES.put(tx, name, &row);
     tx.state.counters.namespaces += 1;
     Ok(())
 }
@@ -88,7 +88,7 @@ pub fn drop_namespace(tx: &mut Transaction<'_>, name: &Name) -> Result<(), Reque
     }
     hooks::check(tx, Proposal::CloseNamespace(name))?;
 
-    NAMESPACES.delete(tx, &name);
+    NAMESPACES.delete(tx, name);
     deadlines::set_deadline(tx, Expiring::Namespace(name.clone()), None)?;
     decrement("namespaces", &mut tx.state.counters.namespaces)?;
     Ok(hooks::announce(tx, Event::NamespaceDropped(name, &row))?)
@@ -173,7 +173,7 @@ pub fn move_collection(
     entry: &CollectionEntry,
 ) -> Result<(), StateError> {
     hooks::announce(tx, Event::CollectionMoved { from, to: Some(to) })?;
-    COLLECTIONS.delete(tx, &from);
+    COLLECTIONS.delete(tx, from);
     mark_rearranged(tx, from)?;
     put_name(tx, to, entry)?;
     // A clone that takes the place of its source must not expire later.
@@ -191,7 +191,7 @@ pub fn put_name(
         name: to.name.to_string(),
         ..tx.descriptor(entry.collection_id)?
     };
-    COLLECTIONS.put(tx, &to, entry);
+    COLLECTIONS.put(tx, to, entry);
     times::put_arrival(tx, entry.layer)?;
     mark_rearranged(tx, to)?;
     put_descriptor(tx, entry.collection_id, &descriptor)
@@ -215,7 +215,7 @@ pub fn drop_one(
     let CollectionEntry { collection_id, layer, .. } = entry;
     let descriptor = tx.descriptor(collection_id)?;
     let index = tx.index();
-    COLLECTIONS.delete(tx, &name);
+    COLLECTIONS.delete(tx, name);
     mark_rearranged(tx, name)?;
     put_descriptor(tx, collection_id, &Descriptor { dropped: true, ..descriptor })?;
     let dropped = (name.clone(), collection_id);
@@ -362,7 +362,7 @@ fn require_room_for_range(
 /// Fails if the collection exists, or its namespace does not.
 pub fn require_free(tx: &Transaction<'_>, name: &CollectionName) -> Result<(), RequestError> {
     catalog::require_namespace(tx, &name.namespace)?;
-    if COLLECTIONS.get(tx, &name)?.is_some() {
+    if COLLECTIONS.get(tx, name)?.is_some() {
         let message = format!("collection {name} exists already");
         return Err(Failure::new(Code::AlreadyExists, message).into());
     }

@@ -179,6 +179,7 @@ impl<'a> MergeIterator<'a> {
     }
 
     /// The next visible record.
+    #[allow(clippy::should_implement_trait, reason = "its records borrow from it")]
     pub fn next(&mut self) -> Result<Next<'_>, StateError> {
         if let Some(current) = self.current.take() {
             self.leave_key(current)?;

@@ -110,7 +110,7 @@ pub fn clients(view: &dyn View) -> Result<Vec<RegisteredClient>, StateError> {
 
 /// The client with a name.
 pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, StateError> {
-    let row = CLIENTS.get(view, &name)?;
+    let row = CLIENTS.get(view, name)?;
     row.map(|row| client_of(name.clone(), row)).transpose()
 }
 

@@ -118,7 +118,7 @@ pub fn staged_row(
     key: &Bytes,
 ) -> Result<Option<StagedRow>, StateError> {
     let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
-    let row = record_row(id, &key, version);
+    let row = record_row(id, key, version);
     let Some(stored) = tx.get(Family::Records, &row)? else { return Ok(None) };
     let value_bytes = match stored::decode_record(&stored)? {
         Record::Tombstone => None,

@@ -106,7 +106,7 @@ pub fn decide(
     rules: &MergeRules,
     tags_since: Index,
 ) -> Result<Vec<Decision>, RequestError> {
-    let namespace = NAMESPACES.get(view, &target)?;
+    let namespace = NAMESPACES.get(view, target)?;
     let of_collections = Choice::of_resolutions(rules).filter(|(rule, _)| rule.key.is_empty());
     let theirs = collections.iter().filter_map(|sides| sides.theirs.as_ref());
     let arranger = Arranger {

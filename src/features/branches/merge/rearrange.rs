@@ -104,14 +104,14 @@ pub fn begin_branch(
             base.pairings.push(Pairing::new(name.name.as_str(), in_clone, in_source));
         }
     }
-    BRANCH_BASES.put(tx, &clone, &base);
+    BRANCH_BASES.put(tx, clone, &base);
     Ok(())
 }
 
 /// Deletes the merge base of a namespace that is being dropped, and releases its dropped
 /// collections. Its merges can no longer be reverted.
 pub fn forget_merges_of(tx: &mut Transaction<'_>, namespace: &Name) -> Result<(), StateError> {
-    BRANCH_BASES.delete(tx, &namespace);
+    BRANCH_BASES.delete(tx, namespace);
     for ((_, id), dropped) in DROPPED.with_prefix(namespace).all(tx)? {
         log::end_undo(tx, id, dropped.index)?;
     }
@@ -344,7 +344,7 @@ fn rename_by_merge(
         hooks::check(tx, Proposal::GiveUpName(from, entry.collection_id))?;
         let replication = ratoon_mirrors::find_replication(tx, &from.into())?;
         hooks::announce(tx, Event::CollectionMoved { from, to: None })?;
-        COLLECTIONS.delete(tx, &from);
+        COLLECTIONS.delete(tx, from);
         unnamed.push((entry, replication));
     }
 

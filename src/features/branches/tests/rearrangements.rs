@@ -104,6 +104,7 @@ pub fn diff(replica: &Replica, scope: &str, against: Against) -> String {
 
 /// Runs `check` with the names of the target and the other side, for a merge and an update, in one entry and in
 /// many. The changes have left the history by then.
+#[allow(clippy::print_stdout, reason = "it names the case that fails")]
 fn in_each_way(
     ours: &str,
     theirs: &str,

@@ -77,7 +77,7 @@ pub(super) fn take_chunk(
     tx: &mut Transaction<'_>,
     digest: &Bytes,
 ) -> Result<Option<ChunkRow>, StateError> {
-    let row = CHUNKS.get(tx, &digest)?;
+    let row = CHUNKS.get(tx, digest)?;
     for key in row.iter().flat_map(|row| row.queued(digest)) {
         UNREFERENCED.delete(tx, &key);
     }
@@ -102,7 +102,7 @@ pub(super) fn put_chunk(tx: &mut Transaction<'_>, digest: &Bytes, row: &ChunkRow
         let deleted = if is_uploaded { Deleted::default() } else { row.deleted() };
         UNREFERENCED.put(tx, &key, &deleted);
     }
-    CHUNKS.put(tx, &digest, row);
+    CHUNKS.put(tx, digest, row);
 }
 
 /// Stores the row of a chunk that an upload has sent or relies on. This restarts the time until

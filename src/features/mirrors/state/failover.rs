@@ -90,7 +90,7 @@ fn drop_replication(
     if replication.is_read_only() {
         release_members(tx, &mut replication)?;
     }
-    delete_replication(tx, &scope);
+    delete_replication(tx, scope);
     Ok(())
 }
 

@@ -71,7 +71,7 @@ const REMOTES_MAX: usize = 1_000;
 const REPLICATION_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replication>, StateError> {
-    REPLICATIONS.get(view, &scope)
+    REPLICATIONS.get(view, scope)
 }
 
 /// Writes a replication, and what the store must know of it.
@@ -209,7 +209,7 @@ pub fn set_remote(
     }
 
     let view = &tx.rows;
-    let known = REMOTES.get(view, &name)?;
+    let known = REMOTES.get(view, name)?;
     // A replacement without a client comes from a node, which stores what the other cluster has
     // announced. It must not undo an operator's change of the key, or a removal.
     let is_announcement = replace && tx.client.is_none();
@@ -226,7 +226,7 @@ pub fn set_remote(
         None if REMOTES.scan().rows(view).count() >= REMOTES_MAX => {
             return Err(limit_reached("remotes", REMOTES_MAX as u64).into());
         }
-        _ => REMOTES.put(tx, &name, new),
+        _ => REMOTES.put(tx, name, new),
     }
     tx.starts_work = true;
     Ok(())
@@ -245,7 +245,7 @@ fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestErr
     if let Some((target, _)) = pushed.iter().find(|(target, _)| target.remote == *name) {
         return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
     }
-    REMOTES.delete(tx, &name);
+    REMOTES.delete(tx, name);
     Ok(())
 }
 
@@ -253,7 +253,7 @@ fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestErr
 /// remote until an operator resumes that remote.
 pub fn resume_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
     let resumed = v1::Remote { is_suspended: false, ..remote(tx, name.as_str())? };
-    REMOTES.put(tx, &name, &resumed);
+    REMOTES.put(tx, name, &resumed);
     tx.starts_work = true;
     Ok(())
 }
@@ -292,7 +292,7 @@ pub fn note_replication_progress(
         let received = replication.received.get_or_insert_default();
         received.wire_bytes = received.wire_bytes.saturating_add(*new_bytes);
     }
-    store_replication(tx, &scope, &replication);
+    store_replication(tx, scope, &replication);
     Ok(())
 }
 
@@ -362,6 +362,6 @@ fn put_replication(
         return Err(Failure::new(Code::BatchTooLarge, message).into());
     }
     let replication = Replication { step: tx.index(), ..replication };
-    store_replication(tx, &scope, &replication);
+    store_replication(tx, scope, &replication);
     Ok(())
 }

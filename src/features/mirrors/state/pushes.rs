@@ -100,7 +100,7 @@ pub(super) fn all_pushes(view: &dyn View) -> Result<Vec<(PushTarget, PushRow)>, 
 }
 
 fn find_push(view: &dyn View, target: &PushTarget) -> Result<Option<PushRow>, StateError> {
-    PUSHES.get(view, &target)
+    PUSHES.get(view, target)
 }
 
 impl PushRow {
@@ -207,7 +207,7 @@ pub fn start_push(
         _ => {}
     }
 
-    PUSHES.put(tx, &target, &row);
+    PUSHES.put(tx, target, &row);
     Ok(())
 }
 
@@ -219,7 +219,7 @@ pub fn report_push(
     let mut row = push_row(tx, target, report.started_index)?;
     if let Some(replication) = report.replication {
         if replication.state() == ReplicationState::Copied && !row.is_mirror() {
-            PUSHES.delete(tx, &target);
+            PUSHES.delete(tx, target);
             return Ok(());
         }
         row.replication = Some(replication);
@@ -230,7 +230,7 @@ pub fn report_push(
     if let Some(hold) = &mut row.hold {
         advance_hold(tx, hold, report.delivered_index)?;
     }
-    PUSHES.put(tx, &target, &row);
+    PUSHES.put(tx, target, &row);
     Ok(())
 }
 
@@ -241,7 +241,7 @@ pub fn drop_push(tx: &mut Transaction<'_>, target: &PushTarget) -> Result<(), Re
     };
     let source: Scope = row.source().parse()?;
     slots::remove_slot(tx, source.with_name(target.slot()));
-    PUSHES.delete(tx, &target);
+    PUSHES.delete(tx, target);
     Ok(())
 }
 
