@@ -10,7 +10,7 @@ use ratoon_api::backoff::Backoff;
 use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::EndCopy;
-use ratoon_model::types::{ClusterTime, Code, Command, Failure, Purged};
+use ratoon_model::types::{ClusterTime, Code, Command, Failure, LayerId, Purged};
 use ratoon_raft::{Answer, ClientRequest, Route};
 use ratoon_store::{Features, Planner, Step, read};
 
@@ -43,7 +43,7 @@ impl Collector {
         let step = self.planner.next(&*view, self.host.features(), now)?;
         self.host.jobs().collected.lock().superseded = self.planner.superseded();
         if let Some(Step::Collect(Command::EndCopy(EndCopy { layer, proved: false }))) = step {
-            self.report_broken_copy(&*view, layer);
+            self.report_broken_copy(&*view, LayerId(layer));
         }
         Ok(step)
     }
@@ -58,11 +58,11 @@ impl Collector {
         })
     }
 
-    fn report_broken_copy(&self, view: &dyn View, layer: u64) {
+    fn report_broken_copy(&self, view: &dyn View, layer: LayerId) {
         // If the name cannot be read, the number of the layer is shown instead.
         let name = read::collection_of(view, layer).ok().flatten().map(|name| name.to_string());
         slog::error!(self.host.logger(), "a materialization is abandoned: a copy differs from its original";
-            "collection" => name, "layer" => layer);
+            "collection" => name, "layer" => layer.0);
     }
 }
 

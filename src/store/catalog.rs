@@ -93,6 +93,11 @@ pub fn placement(view: &dyn View, id: CollectionId) -> Result<Option<Placement>,
     Ok(newest.map(|Descriptor { namespace, name, layer, .. }| Placement { namespace, name, layer }))
 }
 
+/// The first layer of a collection has the number of the collection.
+pub fn first_layer(id: CollectionId) -> LayerId {
+    LayerId(id)
+}
+
 pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {
     LAYERS.get(view, &id)?.ok_or_else(|| StateError::corrupt(format!("layer {id} has no row")))
 }

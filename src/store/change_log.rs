@@ -118,7 +118,7 @@ fn total_bytes(changes: &[(&[u8], Change)]) -> u64 {
 
 /// The rows of a layer up to a version, inclusive.
 pub fn rows_to(id: LayerId, to: Index) -> KeyRange {
-    let mut range = KeyRange::of_prefix(Family::Changes, id.to_be_bytes().to_vec());
+    let mut range = KeyRange::of_prefix(Family::Changes, id.0.to_be_bytes().to_vec());
     if let Some(after) = to.checked_add(1) {
         range.end = change_row(id, after, &[]);
     }

@@ -165,7 +165,7 @@ impl BusyLayers {
     /// from the set.
     fn next_step(&mut self, inspector: &mut Inspector<'_>) -> Result<Option<Step>, StateError> {
         while self.steps_left > 0
-            && let Some(&id) = self.ids.range(self.last + 1..).next().or(self.ids.first())
+            && let Some(&id) = self.ids.range(self.last.next()..).next().or(self.ids.first())
         {
             self.last = id;
             self.steps_left -= 1;
@@ -407,7 +407,7 @@ impl Planner {
         inspector: &mut Inspector<'_>,
         left: &mut usize,
     ) -> Result<Inspection, StateError> {
-        let from = self.last_layer.map_or(0, |last| last + 1);
+        let from = self.last_layer.map_or(LayerId(0), LayerId::next);
         for row in LAYERS.scan().starting_at(&from).rows(inspector.view) {
             if *left == 0 {
                 return Ok(Inspection::Interrupted);
@@ -496,7 +496,7 @@ impl Inspector<'_> {
 
     fn advance(&self, id: LayerId, layer: &Layer) -> Option<Step> {
         let is_due = matches!(layer.frozen?.reason, FreezeReason::Rollback(_));
-        let step = AdvanceLayer { layer: id, rows: self.sizes.rows as u32 };
+        let step = AdvanceLayer { layer: id.0, rows: self.sizes.rows as u32 };
         is_due.then_some(Step::Collect(Command::AdvanceLayer(step)))
     }
 
@@ -619,7 +619,7 @@ impl Inspector<'_> {
     ) -> Result<Command, StateError> {
         let left = KeyRange { start: position(id, from, above), ..tables::records(id) };
         let from = Bytes::copy_from_slice(from);
-        let mut purge = Purge { layer: id, from, to: Bytes::new(), to_above: 0 };
+        let mut purge = Purge { layer: id.0, from, to: Bytes::new(), to_above: 0 };
 
         let layers = below.to_vec();
         let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers };
@@ -694,7 +694,7 @@ impl Inspector<'_> {
             Some(last) if is_full => last.version,
             _ => to,
         };
-        Ok(Command::TrimChanges(TrimChanges { layer: id, to }))
+        Ok(Command::TrimChanges(TrimChanges { layer: id.0, to }))
     }
 
     fn is_time_step_due(&self, round: &Round) -> bool {

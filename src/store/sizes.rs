@@ -41,9 +41,8 @@ pub fn collection_bytes(view: &dyn View, id: CollectionId) -> Result<u64, StateE
 
 pub fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateError> {
     let mut ids = catalog::layers_of(view, id)?;
-    // The first layer has the id of its collection. No descriptor names the layer of an incoming
-    // collection.
-    ids.insert(id);
+    // No descriptor names the layer of an incoming collection.
+    ids.insert(catalog::first_layer(id));
     let mut layers = Vec::new();
     for layer in ids {
         layers.extend(LAYERS.get(view, &layer)?);

@@ -131,7 +131,7 @@ pub const TIME_SET_BACKS: Table<LayerId, AtIndex> = Table::of_rows(0xa5, Kept);
 
 /// The versions of all records of a layer.
 pub fn records(layer: LayerId) -> KeyRange {
-    KeyRange::of_prefix(Family::Records, layer.to_be_bytes().to_vec())
+    KeyRange::of_prefix(Family::Records, layer.0.to_be_bytes().to_vec())
 }
 
 fn enabled_client(name: Name, client: Client) -> Vec<String> {

@@ -268,6 +268,10 @@ impl Replica {
         node_in(self.run(Command::redeem_token(secret_hash, addresses, join_keys()))).unwrap()
     }
 
+    pub fn id_of(&self, name: &str) -> CollectionId {
+        catalog::collection(&self.view(), &collection(name)).unwrap().collection_id
+    }
+
     pub fn layer_of(&self, name: &str) -> LayerId {
         layer_in(&self.view(), name)
     }
@@ -554,11 +558,11 @@ pub fn layer_in(view: &dyn View, name: &str) -> LayerId {
 pub fn purge(layer: LayerId, from: &'static str, to: &'static str) -> Command {
     let from = from.into();
     let to = to.into();
-    Command::Purge(Purge { layer, from, to, to_above: 0 })
+    Command::Purge(Purge { layer: layer.0, from, to, to_above: 0 })
 }
 
 pub fn trim_changes(layer: LayerId, to: Index) -> Command {
-    Command::TrimChanges(TrimChanges { layer, to })
+    Command::TrimChanges(TrimChanges { layer: layer.0, to })
 }
 
 #[track_caller]

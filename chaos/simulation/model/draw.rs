@@ -11,7 +11,7 @@ use ratoon_model::proto::internal::v1::{CreateAccessToken, Expire, TrimChanges, 
 use ratoon_model::proto::v1::{RestoreRequest, RevokeAccessTokenRequest};
 use ratoon_model::types::{
     Action, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag, DeleteRange,
-    Dependants, Expiry, Grants, Index, Name, Permission, Principal, Purge, Revision,
+    Dependants, Expiry, Grants, Index, LayerId, Name, Permission, Principal, Purge, Revision,
     SettingsChange, TokenId, Write, WriteBatch,
 };
 
@@ -462,7 +462,7 @@ impl<'a> Draw<'a> {
                 let to = if to > *from { to } else { Bytes::new() };
                 Command::CopyBelow(CopyBelow { layer, from: from.clone(), to })
             }
-            _ => Command::end_copy(layer, !self.random.chance(100)),
+            _ => Command::end_copy(LayerId(layer), !self.random.chance(100)),
         }
     }
 

@@ -12,9 +12,6 @@ pub type Index = u64;
 /// Identifies a collection, regardless of its name; never reused.
 pub type CollectionId = u64;
 
-/// Identifies a layer, in which a collection stores its records; never reused.
-pub type LayerId = u64;
-
 pub type Term = u64;
 
 /// A Raft peer. Never reused: a wiped machine joins as a new node.

@@ -203,7 +203,7 @@ fn a_full_disk_ends_a_merge_without_a_change() {
 fn a_merge_survives_the_drop_of_its_clone_and_leaves_no_garbage() {
     let (mut replica, _) = merging();
     replica.run(Command::drop_collection(collection("d"))).unwrap();
-    replica.collect(2);
+    replica.collect(LayerId(2));
     replica.run_steps_after(60_000);
     replica.assert_shows("c", "a=1 b=1 c=1");
     replica.run(Command::drop_collection(collection("c"))).unwrap();

@@ -10,7 +10,7 @@ use ratoon_model::codec::encode_request;
 use ratoon_model::limits::SLOT_BYTES_DEFAULT;
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::v1;
-use ratoon_model::types::{Action, Keyring, TEST_LEVEL};
+use ratoon_model::types::{Action, Keyring, LayerId, TEST_LEVEL};
 use ratoon_store::Plan;
 use ratoon_testkit::*;
 use ratoon_testkit::{acquire_lock, delete_range, purge, trim_changes};
@@ -159,11 +159,11 @@ fn files_and_garbage() -> Vec<Row> {
         (BackupCommand::Set(backup).into(), "admin, Access of all: set backup <s3://b (Create)>"),
         (BackupCommand::Start("s3://b".into()).into(), "admin"),
         (BackupCommand::Report(Default::default()).into(), "admin"),
-        (purge(1, "", ""), "admin"),
-        (trim_changes(1, 1), "admin"),
+        (purge(LayerId(1), "", ""), "admin"),
+        (trim_changes(LayerId(1), 1), "admin"),
         (TrimTimes { to_ms: 1 }.into(), "admin"),
         (CopyBelow::default().into(), "admin, stores"),
-        (Command::end_copy(1, true), "admin"),
+        (Command::end_copy(LayerId(1), true), "admin"),
         (internal::AdvanceLayer::default().into(), "admin"),
         (internal::AdvanceMerge::default().into(), "admin, stores"),
         (internal::AdvanceMerge { is_disk_full: true, ..Default::default() }.into(), "admin"),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
 use ratoon_core::FEATURES;
-use ratoon_model::types::{ClusterTime, CollectionName, Name, NodeId, Scope};
+use ratoon_model::types::{ClusterTime, CollectionName, LayerId, Name, NodeId, Scope};
 use ratoon_store::key::{
     Expiring, Key, RetainedBy, UserKey, after_prefix, change_row, keys_with_prefix, record_row,
     version_row, versions_of,
@@ -32,7 +32,7 @@ fn collection_name() -> impl Strategy<Value = CollectionName> {
 
 fn owner() -> impl Strategy<Value = RetainedBy> {
     prop_oneof![
-        number().prop_map(RetainedBy::Layer),
+        number().prop_map(LayerId).prop_map(RetainedBy::Layer),
         number().prop_map(RetainedBy::Log),
         number().prop_map(RetainedBy::MergeBase),
         (number(), collection_name())
@@ -91,7 +91,7 @@ proptest! {
         b in (number(), tricky_bytes(), number()),
     ) {
         let row = |(layer, key, index): &(u64, Bytes, u64)| {
-            record_row(*layer, key, *index)
+            record_row(LayerId(*layer), key, *index)
         };
         let order = (a.0, &a.1, std::cmp::Reverse(a.2)).cmp(&(b.0, &b.1, std::cmp::Reverse(b.2)));
         prop_assert_eq!(row(&a).cmp(&row(&b)), order);
@@ -105,8 +105,8 @@ proptest! {
 
     #[test]
     fn a_prefix_of_rows_is_a_prefix_of_user_keys(prefix in tricky_bytes(), key in tricky_bytes()) {
-        let row = version_row(&versions_of(7, &key), 9);
-        let start = keys_with_prefix(7, &prefix);
+        let row = version_row(&versions_of(LayerId(7), &key), 9);
+        let start = keys_with_prefix(LayerId(7), &prefix);
         prop_assert_eq!(row.starts_with(&start), key.starts_with(&prefix));
         prop_assert_eq!(row >= start && row < after_prefix(&start), key.starts_with(&prefix));
     }
@@ -115,19 +115,19 @@ proptest! {
     fn rows_and_user_keys_are_in_the_same_order(
         bound in tricky_bytes(), key in tricky_bytes(), index in number(),
     ) {
-        let row = version_row(&versions_of(7, &key), index);
-        prop_assert_eq!(row >= versions_of(7, &bound), key >= bound);
+        let row = version_row(&versions_of(LayerId(7), &key), index);
+        prop_assert_eq!(row >= versions_of(LayerId(7), &bound), key >= bound);
     }
 }
 
 /// One key of each kind, with its name and its encoding in hex.
 pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let collection = CollectionName::parse("prod", "users").unwrap();
-    let layer = 6;
+    let layer = LayerId(6);
     let index = 7;
     let key = Bytes::from_static(b"a\x00b");
     let tag = Name::parse("tag", "t").unwrap();
-    let retention = |owner| RETENTIONS.encode_key(&(1, 2, owner));
+    let retention = |owner| RETENTIONS.encode_key(&(LayerId(1), 2, owner));
     let by_tag = RetainedBy::Tag { collection_id: 2, name: tag.clone() };
     vec![
         ("applied", APPLIED.encode_key(&()), "01"),
@@ -141,7 +141,7 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             DESCRIPTORS.encode_key(&(2, Reverse(1))),
             "120000000000000002fffffffffffffffe",
         ),
-        ("layer", LAYERS.encode_key(&2), "130000000000000002"),
+        ("layer", LAYERS.encode_key(&LayerId(2)), "130000000000000002"),
         (
             "dropped",
             DROPPED.encode_key(&(collection, 2)),
@@ -149,7 +149,7 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ),
         (
             "retention-layer",
-            retention(RetainedBy::Layer(3)),
+            retention(RetainedBy::Layer(LayerId(3))),
             "1500000000000000010000000000000002010000000000000003",
         ),
         (

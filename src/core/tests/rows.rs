@@ -8,7 +8,7 @@ use ratoon_access::tables::Invitation;
 use ratoon_branches::tables::MergeBase;
 use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
-use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, UnixTime};
+use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, LayerId, UnixTime};
 use ratoon_quotas::tables::{Account, PrefixLengths};
 use ratoon_store::stored::*;
 use ratoon_watches::tables::{MirrorReport, Slot};
@@ -88,7 +88,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
             quotas: 3,
             horizons: Horizons {
                 floor: ClusterTime::from_millis(4),
-                pass: Some((5, ClusterTime::from_millis(6))),
+                pass: Some((LayerId(5), ClusterTime::from_millis(6))),
             },
         },
         "13040102050607080901016109010200030401050600",
@@ -189,12 +189,12 @@ fn the_encoding_of_collection_rows_is_stable() {
     golden(
         &CollectionEntry {
             collection_id: 12,
-            layer: 13,
+            layer: LayerId(13),
             watermark: None,
             staged: Some(14),
             ranges: true,
             below: vec![LayerRef {
-                layer: 5,
+                layer: LayerId(5),
                 max_version: 11,
                 hidden: Some(10),
                 shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },
@@ -208,7 +208,7 @@ fn the_encoding_of_collection_rows_is_stable() {
         &Descriptor {
             namespace: "n".into(),
             name: "c".into(),
-            layer: 12,
+            layer: LayerId(12),
             created: Commit { index: 10, time: CommitTime::new(UnixTime::from_millis(3)) },
             dropped: false,
             origin: Some(Origin {
@@ -227,7 +227,7 @@ fn the_encoding_of_layer_rows_is_stable() {
         &Layer {
             collection_id: 12,
             below: vec![LayerRef {
-                layer: 5,
+                layer: LayerId(5),
                 max_version: 11,
                 hidden: Some(10),
                 shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },
@@ -316,7 +316,7 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         &mut Vec::new(),
     );
     golden(&Encoded(vec![8, 1]), "01020801", &mut Vec::new());
-    let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: 3 });
+    let after = Some(Placement { namespace: "n".into(), name: "c".into(), layer: LayerId(3) });
     golden(
         &CollectionEvent { before: None, after, is_empty: true, is_purged: false },
         "020001016e0163030100",
@@ -345,7 +345,7 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
     golden(
         &MergeBase {
             source_id: 1,
-            layer: 2,
+            layer: LayerId(2),
             at: Commit { index: 3, time: CommitTime::new(UnixTime::from_millis(4)) },
             since: 5,
         },
@@ -360,7 +360,7 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
     golden(
         &Tag {
             at: Commit { index: 1, time: CommitTime::new(UnixTime::from_millis(2)) },
-            layer: 3,
+            layer: LayerId(3),
             namespace_index: Some(4),
             client: "a".into(),
             author: "b".into(),

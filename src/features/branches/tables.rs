@@ -3,7 +3,7 @@
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use ratoon_model::proto::v1::PackedBytes;
-use ratoon_model::types::{CollectionId, Index, Name, Risk};
+use ratoon_model::types::{CollectionId, Index, LayerId, Name, Risk};
 use ratoon_store::stored::Commit;
 use ratoon_store::table::{AnyTable, Fate, Table};
 
@@ -33,7 +33,7 @@ pub struct MergeBase {
     pub source_id: u64,
     /// The layer of the side whose changes were merged: a layer of the clone after a merge, and a
     /// layer of the source after an update.
-    pub layer: u64,
+    pub layer: LayerId,
     pub at: Commit,
     /// The clone contains the base from this index on.
     pub since: u64,

@@ -164,12 +164,12 @@ pub fn ranges(view: &dyn View, collection: &str) -> Result<Vec<RowRange>, Reques
     }
     let layers = layers(view, collection)?;
     let mut ranges = vec![RowRange::whole(Family::Meta)];
-    let bound = |layer: LayerId| Bytes::copy_from_slice(&layer.to_be_bytes());
+    let bound = |layer: LayerId| Bytes::copy_from_slice(&layer.0.to_be_bytes());
     for family in LAYER_FAMILIES.map(|it| it as u32) {
         ranges.extend(layers.iter().map(|id| RowRange {
             family,
             start: bound(*id),
-            end: bound(id + 1),
+            end: bound(id.next()),
         }));
     }
     Ok(ranges)
@@ -203,7 +203,7 @@ pub fn packs(view: &dyn View, collection: &str) -> Result<Vec<PackId>, RequestEr
 /// Names a range for operators. They may have no permission to read its keys.
 pub fn describe(view: Option<&dyn View>, range: &RowRange) -> String {
     let family = range.column_family();
-    let layer = |key: &Bytes| key.first_chunk().copied().map(LayerId::from_be_bytes);
+    let layer = |key: &Bytes| key.first_chunk().copied().map(u64::from_be_bytes).map(LayerId);
     let layer = layer(&range.start)
         .filter(|it| LAYER_FAMILIES.contains(&family) && layer(&range.end) == Some(*it));
     // A corrupt state may not know the name.

@@ -101,7 +101,7 @@ impl Command {
     }
 
     pub fn end_copy(layer: LayerId, proved: bool) -> Command {
-        Command::EndCopy(internal::EndCopy { layer, proved })
+        Command::EndCopy(internal::EndCopy { layer: layer.0, proved })
     }
 
     pub fn create_client(name: Name, key: [u8; 32], grants: Grants) -> Command {
@@ -222,5 +222,11 @@ impl internal::FeedCursor {
     /// The newest index of which its reader has seen something.
     pub fn read_at(&self) -> Index {
         self.min_index.max(self.index.saturating_sub(1))
+    }
+}
+
+impl internal::LayerAt {
+    pub fn layer(&self) -> LayerId {
+        LayerId(self.layer)
     }
 }

@@ -6,6 +6,7 @@ mod access;
 mod certificate;
 mod command;
 mod guests;
+mod id;
 mod keyring;
 mod lost_time;
 mod nodes;
@@ -26,6 +27,7 @@ pub use command::{
     ScrubCommand,
 };
 pub use guests::{GuestPermissions, Invitations};
+pub use id::LayerId;
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use lost_time::{LostTime, Risk};
 pub use nodes::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};

@@ -215,16 +215,14 @@ pub fn adopt(
     require_free(tx, target)?;
     require_room_in(tx, &target.namespace)?;
     require_capacity(tx, 1)?;
-    let Layer { collection_id, settings, .. } = tx.layer(read_view.top().layer)?;
+    let Layer { collection_id, settings, .. } = tx.layer(read_view.top().layer())?;
     let source = source(tx, collection_id, from, read_view)?;
     let id = create_over(tx, &source, target, settings, is_clone.then(|| source.origin()))?;
     if !is_clone {
-        want_copies(tx, id, true)?;
-        publications::put_adoption(
-            tx,
-            id,
-            Published { index: tx.index(), unix_time: tx.time().unix },
-        );
+        let layer_id = catalog::first_layer(id);
+        want_copies(tx, layer_id, true)?;
+        let adoption = Published { index: tx.index(), unix_time: tx.time().unix };
+        publications::put_adoption(tx, layer_id, adoption);
     }
     Ok(id)
 }
@@ -263,18 +261,19 @@ fn create_over(
     }
 
     let id = new_id(tx)?;
+    let layer_id = catalog::first_layer(id);
     for layer in &below {
-        retain(tx, layer.layer, layer.max_version, RetainedBy::Layer(id), &source.name)?;
+        retain(tx, layer.layer, layer.max_version, RetainedBy::Layer(layer_id), &source.name)?;
     }
     // The clone shows the versions of its source even if it omits the layer that has adopted them.
     if let Some(top) = read_view.layers.first()
         && below.first().is_some_and(|nearest| nearest.layer != top.layer)
         && let Some(adoption) = adoption(tx, top.layer)?
     {
-        publications::put_adoption(tx, id, adoption);
+        publications::put_adoption(tx, layer_id, adoption);
     }
 
-    times::put_arrival(tx, id)?;
+    times::put_arrival(tx, layer_id)?;
     let layer = Layer { below, counts, ..new_layer(tx, id, settings) };
     put_collection(tx, target, id, &layer, origin)?;
     Ok(id)

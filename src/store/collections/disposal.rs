@@ -124,7 +124,7 @@ fn evict_siblings(
     budget: &mut ScanBudget,
 ) -> Result<(), RequestError> {
     // An earlier eviction of this entry may have removed it.
-    let Some(first) = LAYERS.get(tx, &id)? else { return Ok(()) };
+    let Some(first) = LAYERS.get(tx, &catalog::first_layer(id))? else { return Ok(()) };
     for below in first.below {
         let source = LAYERS.get(tx, &below.layer)?;
         if source.is_some_and(|source| source.retentions >= CROWDED_RETENTIONS) {

@@ -113,7 +113,8 @@ pub fn copy_below(tx: &mut Transaction<'_>, step: &CopyBelow) -> Result<(), Requ
         let message = "the step ends before it begins";
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
-    let Some(layer) = copying_layer(tx, step.layer)? else { return Ok(()) };
+    let id = LayerId(step.layer);
+    let Some(layer) = copying_layer(tx, id)? else { return Ok(()) };
     if layer.copies.next_key.as_deref() != Some(&step.from[..]) {
         return Ok(());
     }
@@ -123,7 +124,7 @@ pub fn copy_below(tx: &mut Transaction<'_>, step: &CopyBelow) -> Result<(), Requ
     });
     if let Err(error) = copied {
         let _refusal = error.into_refusal()?;
-        want_copies(tx, step.layer, false)?;
+        want_copies(tx, id, false)?;
     }
     Ok(())
 }
@@ -133,10 +134,11 @@ fn copy_range(
     step: &CopyBelow,
     mut layer: Layer,
 ) -> Result<(), StateError> {
+    let id = LayerId(step.layer);
     let keys = Keys { start: step.from.clone(), end: step.to.clone(), ..Keys::default() };
     let below = ReadView::below_layer(&layer, tx.index(), BEFORE_EXPIRY);
     let mut originals = MergeIterator::new(tx, &below, &keys, false, ScanBudget::UNLIMITED)?;
-    let adoption = adoption(tx, step.layer)?;
+    let adoption = adoption(tx, id)?;
 
     let mut copies = Vec::new();
     let mut expiries = Vec::new();
@@ -148,7 +150,7 @@ fn copy_range(
         *next = earliest(*next, original.expires);
         layer.stored.has_expiry |= original.expires.is_some();
 
-        let row = version_row(&versions_of(step.layer, &original.key), original.version);
+        let row = version_row(&versions_of(id, &original.key), original.version);
         let copy = Row::Value {
             expires: original.expires,
             content_type: original.content_type,
@@ -158,7 +160,7 @@ fn copy_range(
         let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
         copies.push((row, stored::encode_record(copy, stamp), chunks));
         if let Some(deadline) = original.expires {
-            expiries.push(ExpiryKey::stored(step.layer, &original.key, original.version, deadline));
+            expiries.push(ExpiryKey::stored(id, &original.key, original.version, deadline));
         }
     }
     drop(originals);
@@ -183,7 +185,7 @@ fn copy_range(
     }
     layer.stored.file_bytes = layer.stored.file_bytes.saturating_add(file_bytes);
 
-    LAYERS.put(tx, &step.layer, &layer);
+    LAYERS.put(tx, &id, &layer);
     Ok(())
 }
 
@@ -262,7 +264,7 @@ pub fn next_step(
             Next::End => break Bytes::new(),
         }
     };
-    Ok(Command::CopyBelow(CopyBelow { layer: id, from, to }))
+    Ok(Command::CopyBelow(CopyBelow { layer: id.0, from, to }))
 }
 
 /// Whether the copies in the last range equal what the clone read when it was created. Ignores

@@ -303,7 +303,7 @@ fn truncate(
     Layer { collection_id, settings, .. }: Layer,
 ) -> Result<(), StateError> {
     let descriptor = tx.descriptor(collection_id)?;
-    let id = new_id(tx)?;
+    let id = LayerId(new_id(tx)?);
     let new = new_layer(tx, collection_id, settings);
     close_layer(tx, old_id)?;
     LAYERS.put(tx, &id, &new);
@@ -407,12 +407,13 @@ pub fn put_collection(
     layer: &Layer,
     origin: Option<Origin>,
 ) -> Result<(), StateError> {
-    LAYERS.put(tx, &id, layer);
-    put_entry(tx, name, id, layer);
+    let layer_id = catalog::first_layer(id);
+    LAYERS.put(tx, &layer_id, layer);
+    put_entry(tx, name, layer_id, layer);
     let descriptor = Descriptor {
         namespace: name.namespace.to_string(),
         name: name.name.to_string(),
-        layer: id,
+        layer: layer_id,
         created: tx.commit(),
         dropped: false,
         origin,

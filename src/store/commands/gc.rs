@@ -3,7 +3,7 @@
 use ratoon_model::proto::internal::v1::{
     AdvanceLayer, CopyBelow, EndCopy, Expire, Purge, TrimChanges, TrimTimes,
 };
-use ratoon_model::types::{ClusterTime, Purged};
+use ratoon_model::types::{ClusterTime, LayerId, Purged};
 
 use crate::collections::{expire, materialize};
 use crate::error::RequestError;
@@ -17,7 +17,7 @@ pub fn purge(step: Purge) -> Planned<Purged> {
 }
 
 pub fn trim_changes(step: TrimChanges) -> Planned<Purged> {
-    Ok(deletion(move |tx| gc::trim_changes(tx, step.layer, step.to)))
+    Ok(deletion(move |tx| gc::trim_changes(tx, LayerId(step.layer), step.to)))
 }
 
 pub fn trim_times(step: TrimTimes) -> Planned<Purged> {
@@ -42,7 +42,7 @@ pub fn copy_below(step: CopyBelow) -> Planned<()> {
 }
 
 pub fn end_copy(step: EndCopy) -> Planned<()> {
-    Ok(Rules::admin().call(move |tx| materialize::end_copy(tx, step.layer, step.proved)))
+    Ok(Rules::admin().call(move |tx| materialize::end_copy(tx, LayerId(step.layer), step.proved)))
 }
 
 pub fn advance_layer(step: AdvanceLayer) -> Planned<()> {

@@ -61,17 +61,18 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
         return Err(Failure::new(Code::InvalidArgument, message).into());
     }
 
-    let Some(mut layer) = LAYERS.get(tx, &purge.layer)? else {
+    let id = LayerId(purge.layer);
+    let Some(mut layer) = LAYERS.get(tx, &id)? else {
         return Ok(nothing);
     };
     let mut pass = match layer.pass.take() {
         Some(pass) if pass.next_key == purge.from[..] => pass,
-        None if purge.from.is_empty() => begin_pass(tx, purge.layer, &mut layer)?,
+        None if purge.from.is_empty() => begin_pass(tx, id, &mut layer)?,
         Some(_) | None => return Ok(nothing),
     };
     pass.met_staging |= layer.staging.is_some();
 
-    let deletions = RangeDeletion::all(tx, purge.layer)?;
+    let deletions = RangeDeletion::all(tx, id)?;
     // The newest version of a key may be deleted before older ones, so the number of records is
     // no longer known.
     layer.counts.inexact |= layer.is_out_of_history();
@@ -79,37 +80,37 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     let decisions = if pass.everything {
         keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect()
     } else {
-        decide(tx, &keys, purge.layer, &layer, &deletions)?
+        decide(tx, &keys, id, &layer, &deletions)?
     };
 
     let mut removed = Removed::default();
-    let horizon = for_all_readers(tx, purge.layer, &layer, layer.gc_horizon)?;
-    let oldest = (purge.layer, horizon.time);
+    let horizon = for_all_readers(tx, id, &layer, layer.gc_horizon)?;
+    let oldest = (id, horizon.time);
     for (key, decisions) in keys.iter().zip(&decisions) {
         collect_key(tx, oldest, key, decisions, &mut layer, &mut pass, &mut removed)?;
     }
     delete_pending(tx, &mut removed);
 
-    publications::leave_publications(tx, purge.layer, &removed.of_publications)?;
-    expired::collect_expiries(tx, purge.layer, &mut layer, &keys, &decisions, &deletions)?;
+    publications::leave_publications(tx, id, &removed.of_publications)?;
+    expired::collect_expiries(tx, id, &mut layer, &keys, &decisions, &deletions)?;
     if pass.everything
         && layer.stored.has_expiry
-        && let Some(lost_to) = upkeep::trim_expiries(tx, purge.layer, &mut layer, Index::MAX)?
+        && let Some(lost_to) = upkeep::trim_expiries(tx, id, &mut layer, Index::MAX)?
     {
         hooks::announce(tx, Event::ChangesTrimmed(&layer, lost_to.max(layer.changes.trimmed_to)))?;
     }
 
-    let has_ended = purge.to.is_empty()
-        && !(pass.everything && first_to_trim(tx, purge.layer, &layer)?.is_some());
+    let has_ended =
+        purge.to.is_empty() && !(pass.everything && first_to_trim(tx, id, &layer)?.is_some());
     if !has_ended {
         pass.next_above = next_above(purge, keys.last(), pass.next_above);
         pass.next_key = purge.to.to_vec();
         layer.pass = Some(pass);
-        LAYERS.put(tx, &purge.layer, &layer);
+        LAYERS.put(tx, &id, &layer);
     } else if pass.everything {
-        remove_layer(tx, purge.layer, &layer, &deletions)?;
+        remove_layer(tx, id, &layer, &deletions)?;
     } else {
-        end_pass(tx, purge.layer, layer, &pass, &deletions)?;
+        end_pass(tx, id, layer, &pass, &deletions)?;
     }
     Ok(removed.purged(has_ended))
 }
@@ -129,7 +130,7 @@ pub fn remove_if_small(
     if fits && is_dead(tx, id, layer)? {
         *budget = budget.minus(cost);
         trim_changes(tx, id, Index::MAX)?;
-        purge(tx, &Purge { layer: id, ..Purge::default() })?;
+        purge(tx, &Purge { layer: id.0, ..Purge::default() })?;
     }
     Ok(())
 }
@@ -469,7 +470,7 @@ pub fn trim_times(tx: &mut Transaction<'_>, to: ClusterTime) -> Result<Purged, R
 ///
 /// The result stays true: a horizon never moves back, and a new layer has a higher id than all others.
 fn move_horizons(tx: &mut Transaction<'_>, horizons: Horizons) -> Result<Horizons, StateError> {
-    let (from, mut lowest) = horizons.pass.unwrap_or((0, tx.time().monotonic));
+    let (from, mut lowest) = horizons.pass.unwrap_or((LayerId(0), tx.time().monotonic));
     let page = LAYERS.scan().starting_at(&from).rows(tx);
     let mut page: Vec<_> = page.take(HORIZONS_MOVED_MAX + 1).collect::<Result<_, _>>()?;
     let next = page.drain(page.len().min(HORIZONS_MOVED_MAX)..).next();
@@ -538,10 +539,11 @@ fn keys_of(
     purge: &Purge,
     from_above: Index,
 ) -> Result<Vec<KeyVersions>, StateError> {
-    let mut range = tables::records(purge.layer);
-    range.start = position(purge.layer, &purge.from, from_above);
+    let id = LayerId(purge.layer);
+    let mut range = tables::records(id);
+    range.start = position(id, &purge.from, from_above);
     if !purge.to.is_empty() {
-        range.end = position(purge.layer, &purge.to, purge.to_above);
+        range.end = position(id, &purge.to, purge.to_above);
     }
     let mut keys: Vec<KeyVersions> = Vec::new();
     for row in versions(view, &range) {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use prost::Message;
-use ratoon_model::proto::internal::v1::{LayerAt, LogRow};
+use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{CollectionId, Index, Note, UnixTime};
@@ -105,14 +105,10 @@ pub fn append_to_log(
     let mut retained = Vec::new();
     if let Some(before) = before {
         for side in [before, after] {
-            let LayerAt { layer, index: at } = side.top();
-            retain_readable(
-                tx,
-                layer,
-                Commit { index: at, time: side.time },
-                RetainedBy::Log(index),
-            )?;
-            retained.push(side.top());
+            let top = side.top();
+            let at = Commit { index: top.index, time: side.time };
+            retain_readable(tx, top.layer(), at, RetainedBy::Log(index))?;
+            retained.push(top);
         }
         deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), Some(undo_period))?;
     }
@@ -211,7 +207,7 @@ pub fn end_undo(
         return Ok(());
     };
     for side in std::mem::take(&mut row.retained) {
-        release(tx, side.layer, side.index, RetainedBy::Log(index))?;
+        release(tx, side.layer(), side.index, RetainedBy::Log(index))?;
     }
     row.entry.get_or_insert_default().undo_index = None;
     LOG.put(tx, &key, &row);

@@ -22,7 +22,7 @@ const ESCAPED_ZERO: [u8; 2] = [0x00, 0xff];
 /// The prefix of the rows of all user keys that begin with `prefix`.
 pub fn keys_with_prefix(layer: LayerId, prefix: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(prefix.len() + 24);
-    bytes.extend_from_slice(&layer.to_be_bytes());
+    bytes.extend_from_slice(&layer.0.to_be_bytes());
     escape(prefix, &mut bytes);
     bytes
 }
@@ -104,12 +104,12 @@ fn unescape(escaped: &[u8]) -> Option<Bytes> {
 
 /// The key of a row of the change log.
 pub fn change_row(layer: LayerId, index: Index, key: &[u8]) -> Vec<u8> {
-    [&layer.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
+    [&layer.0.to_be_bytes()[..], &index.to_be_bytes(), key].concat()
 }
 
 /// The layer, the version and the user key of a row of the change log.
 pub fn split_change(row: &[u8]) -> Option<(LayerId, Index, &[u8])> {
     let (layer, rest) = row.split_first_chunk::<8>()?;
     let (index, key) = rest.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*layer), u64::from_be_bytes(*index), key))
+    Some((LayerId(u64::from_be_bytes(*layer)), u64::from_be_bytes(*index), key))
 }

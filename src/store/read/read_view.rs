@@ -69,7 +69,7 @@ impl ReadView {
 
     /// The form in which a view of a collection is stored. It must have a layer.
     pub fn top(&self) -> LayerAt {
-        LayerAt { layer: self.layers[0].layer, index: self.layers[0].max_version }
+        LayerAt { layer: self.layers[0].layer.0, index: self.layers[0].max_version }
     }
 
     /// A view of only the layers below a layer.

@@ -85,10 +85,11 @@ fn put_watermark(
 /// Applies one step of the rollback for which a layer is frozen. Does nothing if the rollback
 /// has finished.
 pub fn advance_layer(tx: &mut Transaction<'_>, step: &AdvanceLayer) -> Result<(), RequestError> {
-    let Some(mut layer) = LAYERS.get(tx, &step.layer)? else { return Ok(()) };
+    let id = LayerId(step.layer);
+    let Some(mut layer) = LAYERS.get(tx, &id)? else { return Ok(()) };
     if let Some(Frozen { reason: FreezeReason::Rollback(from), .. }) = layer.frozen {
-        roll_back(tx, step.layer, &mut layer, from, ScanBudget::of_step(step.rows))?;
-        layers::put_layer(tx, step.layer, &layer)?;
+        roll_back(tx, id, &mut layer, from, ScanBudget::of_step(step.rows))?;
+        layers::put_layer(tx, id, &layer)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, RunningTime, UnixTime};
+use ratoon_model::types::{ClusterTime, LayerId, RunningTime, UnixTime};
 
 use super::{Commit, CommitTime, LayerRef};
 
@@ -40,7 +40,7 @@ pub struct Deadline(pub RunningTime);
 pub struct CollectionEntry {
     pub collection_id: u64,
     /// The layer of the newest descriptor.
-    pub layer: u64,
+    pub layer: LayerId,
     /// Whether that layer has range deletions.
     pub ranges: bool,
     /// The layers below it, as in the layer's own row.
@@ -56,7 +56,7 @@ pub struct CollectionEntry {
 pub struct Descriptor {
     pub namespace: String,
     pub name: String,
-    pub layer: u64,
+    pub layer: LayerId,
     pub created: Commit,
     /// Whether the collection was dropped at this index.
     pub dropped: bool,
@@ -97,7 +97,7 @@ pub struct Retention {
 pub struct Tag {
     pub at: Commit,
     /// The layer that the collection wrote to at that index.
-    pub layer: u64,
+    pub layer: LayerId,
     /// For a tag of a whole namespace, the index of that tag. `at` is earlier if the collection was
     /// frozen.
     pub namespace_index: Option<u64>,

@@ -1,7 +1,7 @@
 //! Rows for change feeds, merges and replications.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::ClusterTime;
+use ratoon_model::types::{ClusterTime, LayerId};
 
 use super::{Commit, CommitTime, Counts};
 
@@ -77,7 +77,7 @@ pub struct CollectionEvent {
 pub struct Placement {
     pub namespace: String,
     pub name: String,
-    pub layer: u64,
+    pub layer: LayerId,
 }
 
 /// Backpressure for a lagging mirror: writes are refused from a monotonic time on, unless the

@@ -1,7 +1,7 @@
 //! Rows of the cluster as a whole: its progress, its clock and its nodes.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{self, ClusterTime, NodeId, UnixTime};
+use ratoon_model::types::{self, ClusterTime, LayerId, NodeId, UnixTime};
 
 use super::LagGuard;
 
@@ -107,7 +107,7 @@ pub struct Horizons {
     pub floor: ClusterTime,
     /// The progress of the running pass: the first layer that it has not seen, and the lowest
     /// horizon among the earlier layers.
-    pub pass: Option<(u64, ClusterTime)>,
+    pub pass: Option<(LayerId, ClusterTime)>,
 }
 
 /// The leadership priority of a node. There is no row if it is 0.

@@ -1,7 +1,7 @@
 //! Rows of layers, and of the versions in them.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, RunningTime};
+use ratoon_model::types::{ClusterTime, LayerId, RunningTime};
 
 use super::{ChangeLog, Commit, Frozen, Settings, Staging};
 
@@ -111,7 +111,7 @@ impl Default for Copies {
 /// A layer as a read sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct LayerRef {
-    pub layer: u64,
+    pub layer: LayerId,
     /// The highest version that the read sees.
     pub max_version: u64,
     /// A version that the read skips, because a merge had staged it and not yet published it.

@@ -17,7 +17,7 @@ use ratoon_store::transaction::overlay::Overlay;
 use ratoon_store::transaction::state::State;
 use ratoon_testkit::Replica;
 
-const LAYER: LayerId = 7;
+const LAYER: LayerId = LayerId(7);
 
 struct Log {
     store: MemoryState,

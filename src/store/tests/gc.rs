@@ -355,7 +355,7 @@ fn a_step_may_end_between_two_versions_of_a_key_of_a_dead_layer() {
     for (from, to, to_above) in [("", "a", older), ("a", "", 0)] {
         let from = from.into();
         let to = to.into();
-        let step = Command::Purge(Purge { layer, from, to, to_above });
+        let step = Command::Purge(Purge { layer: layer.0, from, to, to_above });
         let reply = replica.run(step).unwrap();
         assert_eq!(reply.decode::<Purged>().unwrap().rows, 1);
     }

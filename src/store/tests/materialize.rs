@@ -108,7 +108,7 @@ fn the_next_leader_continues_a_materialization() {
         for from in ["", "00", "08"] {
             let before = layer(&replica, "d");
             if before.copies.next_key.as_deref() != Some(from.as_bytes()) {
-                let step = CopyBelow { layer: id, from: from.into(), to: "09".into() };
+                let step = CopyBelow { layer: id.0, from: from.into(), to: "09".into() };
                 replica.run(Command::CopyBelow(step)).unwrap();
                 assert_eq!(layer(&replica, "d"), before);
             }
@@ -368,7 +368,7 @@ fn replicas_are_equal_at_every_step_of_a_materialization() {
         let id = replica.layer_of("d");
         let mut digests = Vec::new();
         for (from, to) in [("", "05"), ("05", "11"), ("11", "")] {
-            let step = CopyBelow { layer: id, from: from.into(), to: to.into() };
+            let step = CopyBelow { layer: id.0, from: from.into(), to: to.into() };
             replica.run(Command::CopyBelow(step)).unwrap();
             if writes_each {
                 replica.write_batch();

@@ -79,7 +79,7 @@ pub fn trim_windows(
     let first_change = first_version(tx, id, version_floor(layer))?;
     let passed = first_change.unwrap_or(Index::MAX).min(layer.gc_horizon.index);
     for Range { start, end } in all.into_iter().take_while(|window| window.end <= passed) {
-        let from = (start, RetainedBy::Layer(0));
+        let from = (start, RetainedBy::Layer(LayerId(0)));
         let retained = RETENTIONS.of(&id).starting_at(&from).first(tx)?;
         if retained.is_none_or(|((index, _), _)| index >= end) {
             WINDOWS.delete(tx, &(id, end));

@@ -9,7 +9,7 @@ use ratoon_model::codec::{decode_request, encode_request};
 use ratoon_model::proto::internal::v1 as wire;
 use ratoon_model::types::{
     Action, Addresses, CloneCollection, CollectionName, Command, Condition, CopyBelow, CreateTag,
-    DeleteRange, Dependants, Expiry, Grants, Name, NodeId, Purge, Request, Revision,
+    DeleteRange, Dependants, Expiry, Grants, LayerId, Name, NodeId, Purge, Request, Revision,
     SessionSequence, SettingsChange, TokenId, Write, WriteBatch,
 };
 
@@ -110,7 +110,7 @@ fn commands_of_collections() -> Vec<(&'static str, Command)> {
         ("trim-changes", wire::TrimChanges { layer: 5, to: 6 }.into()),
         ("materialize-collection", Command::materialize_collection(materialized, true)),
         ("copy-below", Command::CopyBelow(copy)),
-        ("end-copy", Command::end_copy(5, true)),
+        ("end-copy", Command::end_copy(LayerId(5), true)),
         ("trim-times", wire::TrimTimes { to_ms: 7 }.into()),
     ]
 }

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
-use ratoon_model::types::{ClusterTime, UnixTime};
+use ratoon_model::types::{ClusterTime, LayerId, UnixTime};
 use ratoon_store::RequestError;
 use ratoon_store::stored::*;
 
@@ -131,7 +131,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
     let descriptor = Descriptor {
         namespace: text("n"),
         name: text("c"),
-        layer: 12,
+        layer: LayerId(12),
         created: Commit { index: 2, time: CommitTime::new(UnixTime::from_millis(3)) },
         dropped: false,
         origin: Some(origin),
@@ -149,7 +149,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
             "collection",
             encode(&CollectionEntry {
                 collection_id: 12,
-                layer: 13,
+                layer: LayerId(13),
                 ranges: true,
                 below: Vec::new(),
                 watermark: None,
@@ -163,7 +163,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
             "tag",
             encode(&Tag {
                 at: Commit { index: 1, time: CommitTime::new(UnixTime::from_millis(2)) },
-                layer: 3,
+                layer: LayerId(3),
                 ..Tag::default()
             }),
         ),
@@ -176,7 +176,7 @@ fn layer_row() -> Layer {
     Layer {
         collection_id: 12,
         below: vec![LayerRef {
-            layer: 5,
+            layer: LayerId(5),
             max_version: 11,
             hidden: Some(10),
             shift: RunningTime { ms: 6, assumed_ahead_ms: 0 },

@@ -189,9 +189,10 @@ fn first_content(view: &dyn View, Member { name, id }: &Member) -> Result<ReadVi
     let Descriptor { created, origin, .. } = catalog::newest_descriptor(view, *id)?;
     // The first layer of a clone has the id of the collection. Until the clone is materialized or
     // truncated, that layer retains the source's layers, so the first content is still readable.
-    let first = LAYERS.get(view, id)?;
+    let layer_id = catalog::first_layer(*id);
+    let first = LAYERS.get(view, &layer_id)?;
     if let Some(layer) = first.filter(|layer| !layer.copies.complete && !layer.is_being_removed()) {
-        return Ok(ReadView::of_layer(*id, &layer, created.index, created.time));
+        return Ok(ReadView::of_layer(layer_id, &layer, created.index, created.time));
     }
     // Otherwise the history of the clone, or that of its source, may still reach back far enough.
     let origin = origin.map(|origin| (origin.collection_id, origin.at.index));

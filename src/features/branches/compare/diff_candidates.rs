@@ -253,7 +253,7 @@ impl Search<'_> {
         cursor.seek(&versions_of(layer, &range.start));
         let mut previous_key = None;
         while let Some((row, value)) = cursor.entry() {
-            if !row.starts_with(&layer.to_be_bytes()) {
+            if !row.starts_with(&layer.0.to_be_bytes()) {
                 break;
             }
             let (key, version) = record_key(row)?;

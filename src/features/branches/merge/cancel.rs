@@ -71,7 +71,7 @@ fn merge_into(tx: &Transaction<'_>, layer: LayerId) -> Result<Option<Merge>, Sta
         let (_, row) = row?;
         tx.count_metadata((ROW_COST_BYTES + row.encoded_len()) as u64);
         let merge: Merge = row;
-        if merge.parts.iter().any(|part| part.target_layer == layer) {
+        if merge.parts.iter().any(|part| part.target_layer() == layer) {
             return Ok(Some(merge));
         }
     }

@@ -35,7 +35,7 @@ pub(super) fn refuse_written_keys(
     layer: &Layer,
     run: &SortedRecords<'_>,
 ) -> Result<(), RequestError> {
-    match window::written_in_window(tx, part.target_layer, layer, run)?.first() {
+    match window::written_in_window(tx, part.target_layer(), layer, run)?.first() {
         Some(key) => Err(written_during_load(part, key)),
         None => Ok(()),
     }

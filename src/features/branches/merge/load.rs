@@ -58,7 +58,11 @@ pub fn begin_load(
     let is_owner =
         tx.client.as_ref().is_none_or(|client| client.has(&name.namespace, Permission::Own));
     let step_rows = if is_owner { step_rows } else { 0 };
-    let part = MergePart { target_layer, target: Some(name.into()), ..MergePart::default() };
+    let part = MergePart {
+        target_layer: target_layer.0,
+        target: Some(name.into()),
+        ..MergePart::default()
+    };
     let entry = log::log_entry(tx, Kind::Import, note);
     let mut load = Merge {
         parts: vec![part],
@@ -92,7 +96,7 @@ pub fn load(
         let staged_before = part.changed;
         stage_run(tx, part, run, content_type)?;
         let staged = part.changed - staged_before;
-        let collection_bytes = tx.layer(part.target_layer)?.counts.bytes;
+        let collection_bytes = tx.layer(part.target_layer())?.counts.bytes;
         load.kept_bytes += keep_unstaged_keys(tx, began_index, run, staged)?;
         // Keys that the collection has are already charged. Other keys must fit the quota, or a
         // client could fill the disk.
@@ -295,8 +299,8 @@ fn stage_run(
     run: &ValidRun,
     content_type: &str,
 ) -> Result<(), RequestError> {
-    let id = part.target_layer;
-    let mut layer = tx.layer(part.target_layer)?;
+    let id = part.target_layer();
+    let mut layer = tx.layer(part.target_layer())?;
     write::require_writable(tx, &collection_from(part.target.clone())?, &layer)?;
     let type_of_collection = layer.settings.content_type.clone();
     let default_type = if content_type.is_empty() { &type_of_collection } else { content_type };

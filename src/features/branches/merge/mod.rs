@@ -45,8 +45,8 @@ use ratoon_model::proto::internal::v1::LayerAt;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, MergeOptions, Name, OnConflict, Permission,
-    RegisteredClient, Revision, Scope,
+    Code, CollectionName, Failure, Index, KeyBounds, LayerId, MergeOptions, Name, OnConflict,
+    Permission, RegisteredClient, Revision, Scope,
 };
 use ratoon_store::collections::estimate::{self, ROW_COST_BYTES};
 use ratoon_store::error::{RequestError, StateError};
@@ -195,19 +195,23 @@ impl Merge {
 impl MergePart {
     fn new(
         target: &CollectionName,
-        layer: u64,
+        layer: LayerId,
         from: &CollectionName,
         theirs: &ReadView,
     ) -> MergePart {
         let target = Some(target.into());
         let from = Some(from.into());
         MergePart {
-            target_layer: layer,
+            target_layer: layer.0,
             target,
             from,
             theirs: Some(theirs.top()),
             ..MergePart::default()
         }
+    }
+
+    fn target_layer(&self) -> LayerId {
+        LayerId(self.target_layer)
     }
 
     fn shown(&self, key: &[u8]) -> String {
@@ -306,7 +310,7 @@ pub fn merge(
         retain_side(tx, &theirs)?;
         // The additions of an update are clones, which store nothing.
         if direction == Direction::Merge {
-            let counts = tx.layer(theirs.top().layer)?.published_counts();
+            let counts = tx.layer(theirs.top().layer())?.published_counts();
             let record_bytes = with_overhead(counts.bytes, counts.records);
             let file_bytes = estimate::estimate_file_bytes(tx, &theirs, Bytes::new(), &mut budget)?;
             added_bytes = added_bytes.saturating_add(record_bytes).saturating_add(file_bytes);
@@ -422,7 +426,7 @@ fn new_part(
     Ok(MergePart { base, ..MergePart::new(&target.name, layer, &from.name, &theirs) })
 }
 
-fn writable_layer(tx: &Transaction<'_>, name: &CollectionName) -> Result<u64, RequestError> {
+fn writable_layer(tx: &Transaction<'_>, name: &CollectionName) -> Result<LayerId, RequestError> {
     let id = tx.collection(name)?.layer;
     let layer = tx.layer(id)?;
     require_idle(name, &layer)?;
@@ -446,9 +450,9 @@ fn refuse_opposite_merge(
         let (_, row) = row?;
         tx.count_metadata((ROW_COST_BYTES + row.encoded_len()) as u64);
         let parts = row.parts;
-        if let Some(part) = parts.iter().find(|part| part.target_layer == layer_id)
+        if let Some(part) = parts.iter().find(|part| part.target_layer() == layer_id)
             && let Some(theirs) = part.theirs
-            && tx.layer(theirs.layer)?.collection_id == target.id
+            && tx.layer(theirs.layer())?.collection_id == target.id
         {
             require_idle(&from.name, &layer)?;
         }
@@ -457,13 +461,9 @@ fn refuse_opposite_merge(
 }
 
 fn retain_side(tx: &mut Transaction<'_>, side: &ReadView) -> Result<(), StateError> {
-    let LayerAt { layer, index } = side.top();
-    retention::retain_readable(
-        tx,
-        layer,
-        Commit { index, time: side.time },
-        RetainedBy::Merge(tx.index()),
-    )
+    let top = side.top();
+    let at = Commit { index: top.index, time: side.time };
+    retention::retain_readable(tx, top.layer(), at, RetainedBy::Merge(tx.index()))
 }
 
 /// Writes the whole difference if it fits this entry. Otherwise the staging begins.
@@ -540,8 +540,13 @@ fn comparison(
 ) -> Result<Comparison, StateError> {
     // All sides are read at the same time, so that a record expires on all of them alike.
     let time = tx.time();
-    let side = |LayerAt { layer, index }| {
-        ReadView::of_earlier(tx, layer, &tx.layer(layer)?, Commit { index, time })
+    let side = |at: LayerAt| {
+        ReadView::of_earlier(
+            tx,
+            at.layer(),
+            &tx.layer(at.layer())?,
+            Commit { index: at.index, time },
+        )
     };
     let base = match part.base {
         Some(base) => Some(side(base)?),
@@ -550,7 +555,7 @@ fn comparison(
     };
     let name = part.target.as_ref().map_or("", |target| &target.name);
     Ok(Comparison {
-        ours: ReadView::of_layer(part.target_layer, target, tx.index(), time),
+        ours: ReadView::of_layer(part.target_layer(), target, tx.index(), time),
         theirs: side(part.theirs.unwrap_or_default())?,
         base,
         resolver: merge.rules.as_ref().map(|rules| Resolver::new(rules, name)).unwrap_or_default(),
@@ -567,7 +572,7 @@ fn compare_page(
     budget: &mut ScanBudget,
     choices: &mut Vec<Choice>,
 ) -> Result<(Values, Option<Bytes>), RequestError> {
-    let target = tx.layer(part.target_layer)?;
+    let target = tx.layer(part.target_layer())?;
     let page = comparison(tx, merge, part, &target)?.page(tx, &merge.bounds_from(from), *budget)?;
     // Even a merge that is refused has read this much.
     tx.work_bytes.add(page.spent.bytes as usize + page.spent.rows * ROW_COST_BYTES);

@@ -84,7 +84,7 @@ fn publish_part(
     part: &MergePart,
     values: &Values,
 ) -> Result<u64, RequestError> {
-    let id = part.target_layer;
+    let id = part.target_layer();
     let mut layer = tx.layer(id)?;
 
     // Nothing is lost by an import that only adds records, so it retains nothing. Only exact counts
@@ -126,9 +126,9 @@ fn publish_addition(
 ) -> Result<u64, RequestError> {
     let from = collection_from(addition.from.clone())?;
     let theirs = addition.theirs.unwrap_or_default();
-    let layer = tx.layer(theirs.layer)?;
+    let layer = tx.layer(theirs.layer())?;
     let at = commit_of(tx, merge, theirs)?;
-    let read_view = ReadView::of_earlier(tx, theirs.layer, &layer, at)?;
+    let read_view = ReadView::of_earlier(tx, theirs.layer(), &layer, at)?;
     let name = target.with_name(from.name.clone());
     let is_clone = merge.kind() == Kind::Update;
     let id = clones::adopt(tx, from, read_view, &name, is_clone)?;
@@ -139,13 +139,9 @@ fn publish_addition(
 }
 
 /// The index and the time of a side that the merge retains.
-fn commit_of(
-    tx: &Transaction<'_>,
-    merge: &Merge,
-    LayerAt { layer, index }: LayerAt,
-) -> Result<Commit, StateError> {
-    let key = (layer, index, RetainedBy::Merge(merge.began_index()));
-    RETENTIONS.require(tx, &key).map(|Retention { time }| Commit { index, time })
+fn commit_of(tx: &Transaction<'_>, merge: &Merge, side: LayerAt) -> Result<Commit, StateError> {
+    let key = (side.layer(), side.index, RetainedBy::Merge(merge.began_index()));
+    RETENTIONS.require(tx, &key).map(|Retention { time }| Commit { index: side.index, time })
 }
 
 /// Makes the content that the target has received the base of the next merge or update.
@@ -155,14 +151,14 @@ fn move_base(
     target: CollectionId,
     theirs: LayerAt,
 ) -> Result<(), StateError> {
-    let from = tx.layer(theirs.layer)?.collection_id;
+    let from = tx.layer(theirs.layer())?.collection_id;
     let (clone, source_id, since) = match merge.kind() {
         Kind::Restore | Kind::Revert => return Ok(()),
         Kind::Update => (target, from, tx.index()),
         _ => (from, target, theirs.index),
     };
     let at = commit_of(tx, merge, theirs)?;
-    set_merge_base(tx, clone, Some(MergeBase { source_id, layer: theirs.layer, at, since }))
+    set_merge_base(tx, clone, Some(MergeBase { source_id, layer: theirs.layer(), at, since }))
 }
 
 /// Replaces the base of a clone, and retains the new one instead of the old.
@@ -184,7 +180,7 @@ pub fn set_merge_base(
 pub(super) fn release_sides(tx: &mut Transaction<'_>, merge: &Merge) -> Result<(), StateError> {
     let of_parts = merge.parts.iter().flat_map(|part| [part.theirs, part.base]);
     for side in of_parts.chain(merge.additions.iter().map(|addition| addition.theirs)).flatten() {
-        retention::release(tx, side.layer, side.index, RetainedBy::Merge(merge.began_index()))?;
+        retention::release(tx, side.layer(), side.index, RetainedBy::Merge(merge.began_index()))?;
     }
     Ok(())
 }

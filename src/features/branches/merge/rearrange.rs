@@ -388,7 +388,7 @@ fn logged_by(
     let mut logged = added;
     logged.extend(merge.rearrangements.iter().map(|step| step.collection_id));
     for part in &merge.parts {
-        let id = tx.layer(part.target_layer)?.collection_id;
+        let id = tx.layer(part.target_layer())?.collection_id;
         if log::log_row(tx, id)?.is_some() {
             logged.insert(id);
         }

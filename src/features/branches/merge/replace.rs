@@ -59,7 +59,7 @@ pub(super) fn removal_page(
         return Err(StateError::corrupt("a load that replaces nothing looks for removals").into());
     };
     replacement.check_input(load.received)?;
-    let id = part.target_layer;
+    let id = part.target_layer();
     let layer = tx.layer(id)?;
     if layer.counts.records == 0 && !layer.counts.inexact {
         // A scan would find nothing but the staged rows.

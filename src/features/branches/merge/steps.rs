@@ -95,9 +95,9 @@ pub(super) fn begin_attempt(
     merge.deferred_bytes = 0;
     merge.status_mut().kept_conflicts = merge.kept_collections;
     for part in &mut merge.parts {
-        let mut layer = tx.layer(part.target_layer)?;
+        let mut layer = tx.layer(part.target_layer())?;
         window::begin_staging(tx, &mut layer, blocks_writers);
-        layers::put_layer(tx, part.target_layer, &layer)?;
+        layers::put_layer(tx, part.target_layer(), &layer)?;
         *part = MergePart {
             next_key: Some(Bytes::new()),
             unseen_index: tx.index() + 1,
@@ -207,10 +207,10 @@ fn stage_parts(
         };
         merge.count(choices);
         let part = &mut merge.parts[number];
-        let mut layer = tx.layer(part.target_layer)?;
+        let mut layer = tx.layer(part.target_layer())?;
         part.changed +=
-            window::stage(tx, part.target_layer, &mut layer, records_of(&values), u64::MAX)?;
-        layers::put_layer(tx, part.target_layer, &layer)?;
+            window::stage(tx, part.target_layer(), &mut layer, records_of(&values), u64::MAX)?;
+        layers::put_layer(tx, part.target_layer(), &layer)?;
         part.next_key = next_key;
         if part.next_key.is_some() {
             return Ok(false);
@@ -230,14 +230,14 @@ fn catch_up(
     let mut has_caught_up = true;
     for number in 0..merge.parts.len() {
         let mut part = std::mem::take(&mut merge.parts[number]);
-        let mut layer = tx.layer(part.target_layer)?;
+        let mut layer = tx.layer(part.target_layer())?;
         let before = layer.clone();
         has_caught_up &= catch_up_part(tx, merge, &mut part, &mut layer, budget)?;
         if let Some(staging) = &mut layer.staging {
             staging.blocks_writers |= merge.catch_up_steps >= CATCH_UP_STEPS_MAX;
         }
         if layer != before {
-            layers::put_layer(tx, part.target_layer, &layer)?;
+            layers::put_layer(tx, part.target_layer(), &layer)?;
         }
         merge.parts[number] = part;
     }
@@ -256,7 +256,7 @@ fn catch_up_part(
     // has deleted.
     written.sort_by(|(one, ..), (other, ..)| one.cmp(other));
     for (key, read_bytes, choice) in written {
-        if window::unstage(tx, part.target_layer, layer, &key)? {
+        if window::unstage(tx, part.target_layer(), layer, &key)? {
             part.changed -= 1;
             merge.count(choice);
         }
@@ -292,7 +292,7 @@ fn compare_written(
     let mut written = Vec::new();
     let from = part.unseen_index;
     let from_key = part.unseen_key.clone();
-    for row in changes_from(tx, part.target_layer, from, from_key) {
+    for row in changes_from(tx, part.target_layer(), from, from_key) {
         let Changed { version: index, key, .. } = row?;
         refuse_reserved_key(tx, merge, part, &key)?;
         if merge.unchanged_since.is_some() {
@@ -314,7 +314,7 @@ fn compare_written(
         };
         let value = difference.map(|difference| part.accept(layer, difference)).transpose()?;
 
-        let staged = window::staged_row(tx, part.target_layer, layer, &key)?;
+        let staged = window::staged_row(tx, part.target_layer(), layer, &key)?;
         if staged.is_some() {
             refuse_loaded_key(merge, part, &key)?;
         }
@@ -344,7 +344,7 @@ fn deferred_values(
         if part.deferred.is_empty() {
             continue;
         }
-        let layer = tx.layer(part.target_layer)?;
+        let layer = tx.layer(part.target_layer())?;
         let comparison = super::comparison(tx, merge, part, &layer)?;
         let mut lookup = comparison.lookup(tx);
         for key in &part.deferred {
@@ -364,10 +364,10 @@ fn discard_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress,
     let mut budget = merge.budget();
     for part in &mut merge.parts {
         let Some(from) = part.next_key.take() else { continue };
-        let mut layer = tx.layer(part.target_layer)?;
+        let mut layer = tx.layer(part.target_layer())?;
         part.next_key =
-            window::discard_staged_rows(tx, part.target_layer, &mut layer, from, &mut budget)?;
-        layers::put_layer(tx, part.target_layer, &layer)?;
+            window::discard_staged_rows(tx, part.target_layer(), &mut layer, from, &mut budget)?;
+        layers::put_layer(tx, part.target_layer(), &layer)?;
         if part.next_key.is_some() {
             return Ok(Progress::Continues);
         }
@@ -376,8 +376,8 @@ fn discard_step(tx: &mut Transaction<'_>, merge: &mut Merge) -> Result<Progress,
         return begin_attempt(tx, merge, true).map(|()| Progress::Continues);
     }
     for part in &merge.parts {
-        let layer = Layer { staging: None, ..tx.layer(part.target_layer)? };
-        layers::put_layer(tx, part.target_layer, &layer)?;
+        let layer = Layer { staging: None, ..tx.layer(part.target_layer())? };
+        layers::put_layer(tx, part.target_layer(), &layer)?;
     }
     release_sides(tx, merge).map(|()| Progress::Ended)
 }
@@ -399,7 +399,8 @@ pub fn restart_merges_after(tx: &mut Transaction<'_>, committed: Index) -> Resul
         let Some(part) = merge.parts.first() else {
             continue;
         };
-        if tx.layer(part.target_layer)?.staging.is_some_and(|staging| staging.version > committed) {
+        if tx.layer(part.target_layer())?.staging.is_some_and(|staging| staging.version > committed)
+        {
             merge.begin_discarding(Phase::Restarting);
             MERGES.put(tx, &began_index, &merge);
         }

@@ -243,7 +243,7 @@ fn a_pass_that_pauses_within_an_expiring_key_keeps_the_counts_unless_it_met_stag
         replica.clock_ms += 10;
         replica.run(purge(layer, "", "b")).unwrap();
         let load = is_loading.then(|| Load::begin(&mut replica, "c").unwrap());
-        let within = Purge { layer, from: "b".into(), to: "e".into(), to_above: oldest };
+        let within = Purge { layer: layer.0, from: "b".into(), to: "e".into(), to_above: oldest };
         replica.run(within).unwrap();
         if let Some(load) = load {
             assert_eq!(load.publish(&mut replica, 0), Ok(0));

@@ -2,7 +2,6 @@
 
 use ratoon_branches::compare::diff_pages::{self, Against, DiffOptions};
 use ratoon_model::proto::{internal, v1};
-use ratoon_store::read::describe;
 use ratoon_testkit::*;
 
 use super::rearrangements::{DAY_MS, START, change, complete, content, finish};
@@ -35,10 +34,6 @@ fn with_copy(replica: &mut Replica, steps: &str) {
     change(replica, "copy", steps);
 }
 
-fn id_of(replica: &Replica, name: &str) -> CollectionId {
-    describe::describe(&replica.view(), &collection(name)).unwrap().collection_id
-}
-
 const MISHAPS: [&str; 9] = [
     "put a k=2 x=1 y=1, put b k-",
     "truncate a, put a x=1 y=1",
@@ -56,7 +51,7 @@ fn a_restore_makes_a_namespace_as_it_was_and_can_be_reverted() {
     for mishap in MISHAPS {
         for step_rows in [0, 1] {
             let (mut replica, index) = shop();
-            let ids = ["shop/a", "shop/b"].map(|name| id_of(&replica, name));
+            let ids = ["shop/a", "shop/b"].map(|name| replica.id_of(name));
             change(&mut replica, "shop", mishap);
             let before = content(&replica, "shop");
 
@@ -64,7 +59,7 @@ fn a_restore_makes_a_namespace_as_it_was_and_can_be_reverted() {
                 complete(&mut replica, "shop", restore_in_steps("shop", index, step_rows));
             replica.run_steps_after(DAY_MS);
             assert_eq!(content(&replica, "shop"), START, "{mishap}");
-            assert_eq!(["shop/a", "shop/b"].map(|name| id_of(&replica, name)), ids, "{mishap}");
+            assert_eq!(["shop/a", "shop/b"].map(|name| replica.id_of(name)), ids, "{mishap}");
 
             let undo = revert("shop", restored.unwrap(), OnConflict::Refuse, step_rows);
             complete(&mut replica, "shop", undo).unwrap();
@@ -185,14 +180,14 @@ fn a_copy_replaces_a_collection_only_to_bring_a_tag() {
                 &mut replica,
                 "create a, put a k=old, tag a, put a k=new x=1, create c, put c k=c",
             );
-            let id = id_of(&replica, "shop/a");
+            let id = replica.id_of("shop/a");
 
             let restored =
                 complete(&mut replica, "shop", from_copy("shop", "copy", step_rows).into());
             replica.run(Command::purge_namespace(name("copy"))).unwrap();
             replica.run_steps_after(DAY_MS);
             assert_eq!(content(&replica, "shop"), "a(k=new x=1) c(k=c)");
-            assert_eq!(id_of(&replica, "shop/a") != id, is_replaced);
+            assert_eq!(replica.id_of("shop/a") != id, is_replaced);
             let tagged = replica.shown_at("shop/a", Revision::Tag(name("v1"))).unwrap();
             assert_eq!(tagged, if is_replaced { "k=old" } else { "k=a" });
 

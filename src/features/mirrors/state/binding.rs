@@ -21,10 +21,10 @@ use ratoon_model::limits::KIB;
 use ratoon_model::types::{CollectionId, Name, Scope};
 use ratoon_store::collections::{self, default_settings, updated_settings};
 use ratoon_store::error::RequestError;
-use ratoon_store::layers;
 use ratoon_store::read::read_view::BEFORE_EXPIRY;
 use ratoon_store::staging::frozen;
 use ratoon_store::transaction::Transaction;
+use ratoon_store::{catalog, layers};
 
 use super::members::release_member;
 use super::messages::wanted_range::Kind;
@@ -82,14 +82,16 @@ fn add_hidden_member(
     source: SourceCollection,
 ) -> Result<(), RequestError> {
     tx.work_bytes.add(NEW_LAYER_COST_BYTES);
-    let id = collections::new_id(tx)?;
+    let collection_id = collections::new_id(tx)?;
+    let id = catalog::first_layer(collection_id);
     let settings = source.settings.clone().unwrap_or_default();
-    let mut layer = collections::new_layer(tx, id, updated_settings(default_settings(), &settings));
+    let mut layer =
+        collections::new_layer(tx, collection_id, updated_settings(default_settings(), &settings));
     // The collection has no change feed before its first publication.
     layer.changes.trimmed_to = u64::MAX;
     frozen::set_watermark(tx, id, &mut layer, replication.freeze_reason(), BEFORE_EXPIRY)?;
     layers::put_layer(tx, id, &layer)?;
-    let member = Member { layer: id, source: Some(source), is_hidden: true };
+    let member = Member { layer: id.0, source: Some(source), is_hidden: true };
     register_incoming(tx, scope, &member)?;
     replication.members.push(member);
     Ok(())

@@ -50,10 +50,10 @@ pub(super) fn freeze(
         layers::put_layer(tx, entry.layer, &layer)?;
 
         // A collection that was a member before keeps what is known about its source.
-        let old_member = old_members.iter().find(|member| member.layer == entry.layer);
+        let old_member = old_members.iter().find(|member| member.layer() == entry.layer);
         let old_source = old_member.and_then(|member| member.source.clone()).unwrap_or_default();
         let source = Some(SourceCollection { name: name.name.to_string(), ..old_source });
-        replication.members.push(Member { layer: entry.layer, source, is_hidden: false });
+        replication.members.push(Member { layer: entry.layer.0, source, is_hidden: false });
     }
     Ok(())
 }
@@ -64,11 +64,11 @@ pub(super) fn update_reasons(
     replication: &Replication,
 ) -> Result<(), StateError> {
     for member in &replication.members {
-        let mut layer = tx.layer(member.layer)?;
+        let mut layer = tx.layer(member.layer())?;
         if let Some(frozen) = &mut layer.frozen {
             frozen.reason = replication.freeze_reason();
         }
-        layers::put_layer(tx, member.layer, &layer)?;
+        layers::put_layer(tx, member.layer(), &layer)?;
     }
     Ok(())
 }
@@ -87,7 +87,7 @@ pub(super) fn release_members(
 }
 
 pub(super) fn release_member(tx: &mut Transaction<'_>, member: &Member) -> Result<(), StateError> {
-    let mut layer = tx.layer(member.layer)?;
+    let mut layer = tx.layer(member.layer())?;
     if member.is_hidden {
         // A hidden member never had a name, so garbage collection may remove its whole layer
         // immediately.
@@ -95,7 +95,7 @@ pub(super) fn release_member(tx: &mut Transaction<'_>, member: &Member) -> Resul
         layer.closed_at = Some(tx.index());
         layer.settings.history_ms = 0;
     } else {
-        frozen::discard_staged(tx, member.layer, &mut layer)?;
+        frozen::discard_staged(tx, member.layer(), &mut layer)?;
     }
-    layers::put_layer(tx, member.layer, &layer)
+    layers::put_layer(tx, member.layer(), &layer)
 }

@@ -53,16 +53,16 @@ pub(super) fn publish(
 
     let phase = replication.phase();
     for member in &mut replication.members {
-        let mut layer = tx.layer(member.layer)?;
+        let mut layer = tx.layer(member.layer())?;
         let has_new_settings = adopt_settings(&mut layer, member);
         let is_changed = has_staged_rows(&layer) || member.is_hidden || has_new_settings;
         has_changes |= is_changed;
 
         if !phase.is_mirror() {
-            frozen::thaw(tx, member.layer, &mut layer)?;
+            frozen::thaw(tx, member.layer(), &mut layer)?;
         } else if is_changed || may_expire(&layer) {
             let time = not_before_watermark(tx, &layer, time);
-            frozen::set_watermark(tx, member.layer, &mut layer, phase.freeze_reason(), time)?;
+            frozen::set_watermark(tx, member.layer(), &mut layer, phase.freeze_reason(), time)?;
         } else {
             continue;
         }
@@ -70,10 +70,10 @@ pub(super) fn publish(
         if member.is_hidden {
             reveal_member(tx, scope, member, layer)?;
         } else {
-            layers::put_layer(tx, member.layer, &layer)?;
+            layers::put_layer(tx, member.layer(), &layer)?;
             // The feed holds one event for each collection and entry, and a rename has already
             // stored that event.
-            if has_new_settings && !renamed.contains(&member.layer) {
+            if has_new_settings && !renamed.contains(&member.layer()) {
                 report_settings(tx, &layer)?;
             }
         }
@@ -98,8 +98,13 @@ pub(super) fn keep_returning_records(
     time: CommitTime,
 ) -> Result<(), RequestError> {
     for member in &replication.members {
-        let layer = tx.layer(member.layer)?;
-        set_back::note_set_back(tx, member.layer, &layer, not_before_watermark(tx, &layer, time))?;
+        let layer = tx.layer(member.layer())?;
+        set_back::note_set_back(
+            tx,
+            member.layer(),
+            &layer,
+            not_before_watermark(tx, &layer, time),
+        )?;
     }
     Ok(())
 }
@@ -118,14 +123,14 @@ fn reveal_member(
     mut layer: Layer,
 ) -> Result<(), RequestError> {
     member.is_hidden = false;
-    unregister_incoming(tx, member.layer)?;
+    unregister_incoming(tx, member.incoming_id())?;
     collections::require_capacity(tx, 1)?;
     // For a whole namespace, the limit was checked when its catalog arrived.
     if scope.name.is_some() {
         collections::require_room_in(tx, &scope.namespace)?;
     }
     layer.changes.trimmed_to = tx.index();
-    collections::put_collection(tx, &name_of(scope, member)?, member.layer, &layer, None)?;
+    collections::put_collection(tx, &name_of(scope, member)?, member.incoming_id(), &layer, None)?;
     Ok(())
 }
 
@@ -138,7 +143,7 @@ fn publish_names(
     let mut renamed = Vec::new();
     let mut tagged = Vec::new();
     for member in replication.members.iter().filter(|member| !member.is_hidden) {
-        let id = tx.layer(member.layer)?.collection_id;
+        let id = tx.layer(member.layer())?.collection_id;
         let name = catalog::current_name(tx, id)?;
         let name =
             name.ok_or_else(|| StateError::corrupt("a member of a replication has no name"))?;

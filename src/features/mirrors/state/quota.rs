@@ -37,7 +37,7 @@ pub(super) fn require_quota_to_publish(
     }
     let mut obsolete_bytes = staged.obsolete_bytes;
     for member in replication.members.iter().filter(|member| !member.is_hidden) {
-        let layer = tx.layer(member.layer)?;
+        let layer = tx.layer(member.layer())?;
         let is_dropped = member.source_id() == 0;
         // How many records have expired is unknown. It may be all.
         let has_expired = layer.stored.next_expiry.is_some_and(|next| next.has_passed(time));
@@ -56,7 +56,7 @@ pub(super) fn register_incoming(
 ) -> Result<(), RequestError> {
     let name = name_of(scope, member)?.name.to_string();
     let incoming = Incoming { namespace: scope.namespace.to_string(), name };
-    INCOMING.put(tx, &member.layer, &incoming);
+    INCOMING.put(tx, &member.incoming_id(), &incoming);
     Ok(())
 }
 

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use ratoon_model::hasher::Hasher;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{KIB, PAGE_BYTES_MAX};
-use ratoon_model::types::{ClusterTime, CommitTime, RunningTime, UnixTime};
+use ratoon_model::types::{ClusterTime, CollectionId, CommitTime, LayerId, RunningTime, UnixTime};
 use ratoon_store::error::StateError;
 use ratoon_store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget, VisibleRecord};
 use ratoon_store::read::read_view::ReadView;
@@ -210,6 +210,15 @@ pub fn advance(wanted: &mut Vec<WantedRange>, sent: &WantedRange) {
 }
 
 impl Member {
+    pub(super) fn layer(&self) -> LayerId {
+        LayerId(self.layer)
+    }
+
+    /// The id of a hidden collection, which is still in its first layer.
+    pub(super) fn incoming_id(&self) -> CollectionId {
+        self.layer
+    }
+
     /// The id that this collection of the receiver has at the source, or 0 if the source lacks it.
     pub(super) fn source_id(&self) -> u64 {
         self.source.as_ref().map_or(0, |source| source.collection_id)

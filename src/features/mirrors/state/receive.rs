@@ -424,7 +424,7 @@ impl Replication {
 
     fn layers_by_source_id(&self) -> Layers {
         let with_source = self.members.iter().filter(|member| member.source_id() > 0);
-        with_source.map(|member| (member.source_id(), member.layer)).collect()
+        with_source.map(|member| (member.source_id(), member.layer())).collect()
     }
 
     /// Adds the ranges that the source has deleted or replaced to the wanted ones. Falls back to

@@ -236,7 +236,7 @@ pub(super) fn want_own_changes(
     // Maps the local id of each collection to its id at the source.
     let mut source_ids = BTreeMap::new();
     for member in replication.members.iter().filter(|member| member.source_id() > 0) {
-        source_ids.insert(tx.layer(member.layer)?.collection_id, member.source_id());
+        source_ids.insert(tx.layer(member.layer())?.collection_id, member.source_id());
     }
 
     for event in page.events {

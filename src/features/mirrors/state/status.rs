@@ -157,7 +157,7 @@ fn watermark_time(
 ) -> Result<Option<LineageTime>, StateError> {
     let member = replication.members.iter().find(|member| member.source_id() == source_id);
     let Some((member, offset)) = member.zip(replication.offset) else { return Ok(None) };
-    let frozen = catalog::layer(view, member.layer)?.frozen;
+    let frozen = catalog::layer(view, member.layer())?.frozen;
     Ok(frozen.map(|frozen| offset.to_lineage(frozen.watermark.time.deadline(Duration::ZERO))))
 }
 

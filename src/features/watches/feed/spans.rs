@@ -16,7 +16,7 @@ use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1::event::Kind;
-use ratoon_model::types::{Code, CollectionId, Failure, Index, Scope};
+use ratoon_model::types::{Code, CollectionId, Failure, Index, LayerId, Scope};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::read::lookup::Value;
@@ -29,7 +29,7 @@ use super::{FeedEvent, gap};
 pub struct Span {
     /// The event that began it. Its kind is `Unspecified` if that was before the cursor.
     pub opening: FeedEvent,
-    pub layer: u64,
+    pub layer: LayerId,
     /// The index of the collection's next event, or `Index::MAX` if there is none.
     pub until: Index,
     /// Whether the collection is still in the scope, with this layer.
