@@ -177,7 +177,7 @@ impl Runtime for ServerRuntime {
     fn status_changed(&mut self, raft_status: RaftStatus) -> Result<(), Infallible> {
         let RaftStatus { role, term, leader, conf_state, .. } = raft_status;
         slog::info!(self.shared.logger, "raft state changed"; "role" => role_to_proto(role).name(),
-            "term" => term, "leader" => leader.map(|node| node.0),
+            "term" => term.0, "leader" => leader.map(|node| node.0),
             "voters" => listed(&conf_state.voters), "learners" => listed(&conf_state.learners));
         self.is_changed = true;
         Ok(())

@@ -403,7 +403,7 @@ fn build_options(shared: &Shared, state: &State, generation: u64) -> BuildOption
     BuildOptions {
         cluster: manifest::cluster_id(state.cluster()),
         index: state.applied(),
-        term: state.applied_term(),
+        term: state.applied_term().0,
         metadata: manifest::metadata(state.conf_state()),
         is_immutable,
         chunk_bytes: shared.snapshots.options.chunk_bytes,

@@ -55,7 +55,7 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
         unconfirmed_addresses: shared.addresses.candidate(),
         reachable: true,
         role: role_to_proto(published.raft_status.role).into(),
-        term: published.raft_status.term,
+        term: published.raft_status.term.0,
         first_index: published.first_index,
         last_index: published.last_index,
         commit_index: published.commit_index,

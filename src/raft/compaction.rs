@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use ratoon_model::log::LogStart;
-use ratoon_model::types::Index;
+use ratoon_model::types::{Index, Term};
 
 use super::config::raft_error;
 use super::context::Context;
@@ -144,7 +144,7 @@ impl Compaction {
         if let Some(index) = self.limit(cx, !ready.is_empty(), needed) {
             let term = raft::Storage::term(cx.raw.store(), index)
                 .map_err(|e| raft_error("reading the term of the log's new start", e))?;
-            let start = LogStart { index, term };
+            let start = LogStart { index, term: Term(term) };
             writes.persist_commit(cx, index);
             cx.raw.mut_store().compact(start);
             self.running += 1;

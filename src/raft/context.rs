@@ -87,6 +87,10 @@ impl Context {
         self.leader().filter(|leader| *leader != self.config.node)
     }
 
+    pub fn term(&self) -> Term {
+        Term(self.raw.raft.term)
+    }
+
     pub fn committed(&self) -> Index {
         self.raw.raft.raft_log.committed
     }
@@ -178,7 +182,7 @@ impl Context {
     /// node that was removed meanwhile.
     pub fn note_committed(&mut self, index: Index, term: Term) {
         let raft = &mut self.raw.raft;
-        let is_new = raft.state != StateRole::Leader && raft.raft_log.maybe_commit(index, term);
+        let is_new = raft.state != StateRole::Leader && raft.raft_log.maybe_commit(index, term.0);
         if is_new && raft.state != StateRole::Follower {
             // The voters may change, so a new election begins.
             let term = raft.term;

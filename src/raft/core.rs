@@ -89,7 +89,8 @@ impl Core {
         let raw = unless_the_log_fails(|| {
             RawNode::new(&raft_config, view, logger).map_err(|e| raft_error("starting", e))
         })?;
-        let committed = unless_the_log_fails(|| Ok::<_, Halt>(raw.raft.raft_log.commit_info()))?;
+        let (commit, term) =
+            unless_the_log_fails(|| Ok::<_, Halt>(raw.raft.raft_log.commit_info()))?;
 
         let logger = logger.clone();
         let clock = StateClock::new(boot.time, now, raw.store().last());
@@ -110,7 +111,7 @@ impl Core {
         let mut core = Core {
             cx,
             writes: LogWrites::new(hard_state, boot.hard_state.commit),
-            applying: Applying::new(boot.generation, boot.applied, committed),
+            applying: Applying::new(boot.generation, boot.applied, (commit, Term(term))),
             proposals: Proposals::default(),
             disk: DiskSpace::default(),
             flow: FlowControl::default(),
@@ -129,7 +130,7 @@ impl Core {
             notice: CommitNotice::default(),
             status: RaftStatus {
                 role: Role::Enrolled,
-                term: 0,
+                term: Term(0),
                 leader: None,
                 conf_state: ConfState::default(),
                 elections: 0,
@@ -484,7 +485,7 @@ impl Core {
         if kind == MessageType::MsgHeartbeat && self.cx.leader() == Some(from) {
             self.catch_up.note_leader_message(report.needed_after);
             self.cx.clock.note_heartbeat(self.cx.now, &report);
-            self.log_progress.note_heartbeat(term, commit);
+            self.log_progress.note_heartbeat(Term(term), commit);
         }
         Ok(())
     }
@@ -494,7 +495,7 @@ impl Core {
         let raft = &self.cx.raw.raft;
         let local = LocalState {
             node: self.cx.config.node,
-            term: raft.term,
+            term: Term(raft.term),
             last: raft.raft_log.last_index(),
             leads: raft.state == StateRole::Leader,
         };

@@ -86,7 +86,7 @@ impl FlowControl {
 
         window.push(Append {
             last_index: last.index,
-            last_term: last.term,
+            last_term: Term(last.term),
             bytes,
             empty_behind: 0,
         });
@@ -163,7 +163,7 @@ impl FlowControl {
         append.to = follower.0;
         append.term = raft.term;
         append.index = last.last_index;
-        append.log_term = last.last_term;
+        append.log_term = last.last_term.0;
         append.commit = raft.raft_log.committed;
         raft.msgs.push(append);
     }

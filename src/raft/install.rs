@@ -211,7 +211,7 @@ impl Install {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.index = meta.index;
-        metadata.term = meta.term;
+        metadata.term = meta.term.0;
         metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
 
         let mut message = Message::default();
@@ -267,6 +267,5 @@ impl Install {
 /// Returns the hard state after an install: term and vote stay as they are, and everything up to
 /// the snapshot is committed.
 fn hard_state_after(cx: &Context, snapshot: &SnapshotMeta) -> HardState {
-    let own = cx.raw.raft.hard_state();
-    HardState { term: own.term, vote: own.vote, commit: snapshot.index }
+    HardState { term: cx.term(), vote: cx.raw.raft.vote, commit: snapshot.index }
 }

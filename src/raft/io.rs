@@ -447,7 +447,7 @@ impl SnapshotMeta {
     /// every pulled manifest has.
     pub fn of(id: SnapshotId, manifest: &Manifest) -> SnapshotMeta {
         let conf_state = manifest::conf_state(manifest).expect("it was checked");
-        SnapshotMeta { id, index: manifest.index, term: manifest.term, conf_state }
+        SnapshotMeta { id, index: manifest.index, term: Term(manifest.term), conf_state }
     }
 }
 

@@ -88,10 +88,11 @@ impl Core {
             StateRole::Follower => Role::Enrolled,
         };
         let leader = self.cx.leader();
-        let is_new_term = (leader, raft.term) != (self.status.leader, self.status.term);
+        let term = self.cx.term();
+        let is_new_term = (leader, term) != (self.status.leader, self.status.term);
         let elections = self.status.elections + u64::from(leader.is_some() && is_new_term);
         let conf_state = self.membership.conf_state.clone();
-        let status = RaftStatus { role, term: raft.term, leader, conf_state, elections };
+        let status = RaftStatus { role, term, leader, conf_state, elections };
         if status == self.status {
             return;
         }

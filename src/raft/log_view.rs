@@ -288,7 +288,7 @@ impl raft::Storage for LogView {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let (hard_state, conf_state) = &self.initial;
         let mut raft_hard_state = raft::eraftpb::HardState::default();
-        raft_hard_state.term = hard_state.term;
+        raft_hard_state.term = hard_state.term.0;
         raft_hard_state.vote = hard_state.vote;
         raft_hard_state.commit = hard_state.commit;
         Ok(RaftState::new(raft_hard_state, conf_state_to_raft(conf_state)))
@@ -344,7 +344,7 @@ impl raft::Storage for LogView {
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         if index == self.start.index {
-            return Ok(self.start.term);
+            return Ok(self.start.term.0);
         }
         if index < self.start.index {
             return Err(Error::Store(StorageError::Compacted));
@@ -356,7 +356,7 @@ impl raft::Storage for LogView {
             return Ok(self.tail[(index - self.tail_first) as usize].term);
         }
         match self.store.term(index) {
-            Ok(Some(term)) => Ok(term),
+            Ok(Some(term)) => Ok(term.0),
             Ok(None) => corrupt(format!("no term for entry {index}")),
             Err(error) => fail(error),
         }
@@ -408,7 +408,7 @@ impl raft::Storage for LogView {
         snapshot.data = reference.encode().expect("one source fits a reference");
         let metadata = snapshot.mut_metadata();
         metadata.index = meta.index;
-        metadata.term = meta.term;
+        metadata.term = meta.term.0;
         metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
         Ok(snapshot)
     }

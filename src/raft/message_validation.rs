@@ -34,7 +34,7 @@ pub fn validate(message: &Message, from: NodeId, local: LocalState) -> Result<()
     if message.term == 0 && kind != MessageType::MsgReadIndex {
         return Err("it has no term".to_owned());
     }
-    if message.term > local.term.saturating_add(TERM_LEAP_MAX) {
+    if message.term > local.term.0.saturating_add(TERM_LEAP_MAX) {
         return Err(format!("its term is {}, ours is {}", message.term, local.term));
     }
 
@@ -85,7 +85,7 @@ fn validate_append(message: &Message) -> Result<(), String> {
 
 /// Rejects a log position after index 0 that has term 0. raft-rs reports term 0 for positions
 /// beyond the end of its log, so it would accept the position there.
-fn validate_position(index: Index, term: Term) -> Result<(), String> {
+fn validate_position(index: Index, term: u64) -> Result<(), String> {
     match (index, term) {
         (1.., 0) => Err(format!("it names entry {index} with term 0")),
         _ => Ok(()),

@@ -63,7 +63,7 @@ impl Core {
     pub(super) fn watch_progress(&mut self) {
         let cx = &self.cx;
         let committed = cx.committed();
-        let leader = cx.leader().map(|leader| (leader, cx.raw.raft.term));
+        let leader = cx.leader().map(|leader| (leader, cx.term()));
         let mut position = Position { leader, applied: cx.applied(), replicated: 0 };
         let mut append_bytes = 0;
 

@@ -154,7 +154,7 @@ impl Route {
         match self {
             Route::AnyLeader => true,
             Route::OnlyThisNode => cx.leads(),
-            Route::Forwarded { term, .. } => cx.leads() && term == cx.raw.raft.term,
+            Route::Forwarded { term, .. } => cx.leads() && term == cx.term(),
         }
     }
 
@@ -318,7 +318,7 @@ impl Proposals {
         let id = unused.unwrap_or_else(|| self.next_attempt_id(cx));
         let attempt = Attempt {
             key,
-            term: cx.raw.raft.term,
+            term: cx.term(),
             slot: self.window.take(now, bytes_of(&request)),
             path: if cx.leads() { Path::Appended } else { Path::Forwarded },
             has_seen_log: true,
@@ -384,7 +384,7 @@ impl Proposals {
     /// Sends a request to the leader, in one call with the previous request if possible.
     pub fn forward(cx: &mut Context, to: NodeId, admitted: Admitted) {
         let Admitted { attempt, request, .. } = admitted;
-        let term = cx.raw.raft.term;
+        let term = cx.term();
         if let Some(Output::Forward { to: leader, term: same, requests }) = cx.outputs.back_mut()
             && (*leader, *same) == (to, term)
             && may_join(requests, &request)
@@ -460,7 +460,7 @@ impl Proposals {
         match result {
             Ok(Answer::Declined) => {
                 let key = attempt.key;
-                self.is_paused |= attempt.term == cx.raw.raft.term;
+                self.is_paused |= attempt.term == cx.term();
                 let declined_at = *self.pending(key).declined_at.get_or_insert(now);
                 if now < declined_at + cx.refusal_timeout() {
                     self.repeat(cx, id);
@@ -478,7 +478,8 @@ impl Proposals {
     /// Looks for attempts in newly committed entries, and repeats those that can no longer follow.
     pub fn note_committed(&mut self, cx: &mut Context, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
-        let is_new_term = std::mem::replace(&mut self.committed_term, last.term) != last.term;
+        let term = Term(last.term);
+        let is_new_term = std::mem::replace(&mut self.committed_term, term) != term;
         if self.attempts.is_empty() {
             return;
         }
@@ -496,7 +497,7 @@ impl Proposals {
 
         if is_new_term {
             let committed: Vec<AttemptId> = self.committed.values().copied().collect();
-            for id in self.attempts_where(|attempt| attempt.term < last.term) {
+            for id in self.attempts_where(|attempt| attempt.term < term) {
                 if committed.contains(&id) {
                     continue;
                 }
@@ -581,7 +582,7 @@ impl Proposals {
         };
 
         // While the leader has a call, it watches the progress, and answers if there is none.
-        let current_term = cx.leader().map(|_| cx.raw.raft.term);
+        let current_term = cx.leader().map(|_| cx.term());
         let is_with_leader = |attempt: &Attempt| {
             attempt.path == Path::Forwarded
                 && Some(attempt.term) == current_term
@@ -630,7 +631,7 @@ impl Proposals {
             Path::Appended => "the command was not committed in time",
             Path::Forwarded | Path::Broken { .. } => "the leader did not answer",
         });
-        if !cx.leads() || term != cx.raw.raft.term {
+        if !cx.leads() || term != cx.term() {
             return self.finish(cx, id, Err(failure));
         }
 

@@ -5,7 +5,7 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use ratoon_model::limits::SNAPSHOT_REFERENCE_BYTES_MAX;
 use ratoon_model::log::HardState;
-use ratoon_model::types::{Committed, NodeId, Payload};
+use ratoon_model::types::{Committed, NodeId, Payload, Term};
 
 use super::core::Core;
 use super::wire::encode_message;
@@ -25,8 +25,11 @@ impl Core {
             let number = ready.number();
             let read_states = ready.take_read_states();
             let entries = ready.take_entries();
-            let hard_state =
-                ready.hs().map(|hs| HardState { term: hs.term, vote: hs.vote, commit: hs.commit });
+            let hard_state = ready.hs().map(|hs| HardState {
+                term: Term(hs.term),
+                vote: hs.vote,
+                commit: hs.commit,
+            });
             let mut leader_messages = ready.take_messages();
             leader_messages.retain_mut(|message| self.flow.admit(cx, message));
             let messages = ready.take_persisted_messages();
@@ -102,7 +105,7 @@ impl Core {
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
             let index = entry.index;
-            let term = entry.term;
+            let term = Term(entry.term);
             let payload = match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => Payload::Empty,
                 EntryType::EntryNormal => Payload::Command(entry.data),

@@ -24,7 +24,7 @@ use super::context::Context;
 /// The number of terms that the node skips in step 2. With five voters or more, a candidate outside
 /// the leader's quorum may be some terms ahead, and have a vote that this node has forgotten. Each
 /// of those terms needs the pre-votes of a quorum that then does not hear of the term.
-const TERMS_SKIPPED: Term = 1_000;
+const TERMS_SKIPPED: u64 = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Refill {
@@ -61,8 +61,8 @@ impl Refill {
     /// process.
     pub fn note_confirmed_leader(&mut self, cx: &mut Context) {
         if *self == Refill::Silent {
-            let since = cx.raw.raft.term + TERMS_SKIPPED;
-            cx.raw.raft.become_follower(since, raft::INVALID_ID);
+            let since = Term(cx.term().0 + TERMS_SKIPPED);
+            cx.raw.raft.become_follower(since.0, raft::INVALID_ID);
             *self = Refill::Abstaining { since };
         }
     }

@@ -13,7 +13,7 @@
 
 use raft::RawNode;
 use ratoon_model::log::HardState;
-use ratoon_model::types::{Index, SnapshotId};
+use ratoon_model::types::{Index, SnapshotId, Term};
 
 use super::config::{raft_config, raft_error};
 use super::context::Context;
@@ -57,7 +57,7 @@ impl Repaired {
     /// Begins to prepare a repaired state, or discards it if that is not possible now; the repair
     /// then offers it again. While the install runs, the log is not compacted.
     pub fn prepare(&mut self, cx: &mut Context, meta: SnapshotMeta, must_wait: bool) {
-        let is_in_log = cx.raw.raft.raft_log.match_term(meta.index, meta.term);
+        let is_in_log = cx.raw.raft.raft_log.match_term(meta.index, meta.term.0);
         if must_wait || self.is_busy() || !is_in_log {
             return cx.outputs.push_back(Output::DiscardSnapshot { id: meta.id });
         }
@@ -118,7 +118,7 @@ impl Core {
         let cx = &mut self.cx;
         let own = cx.raw.raft.hard_state();
         let hard_state =
-            HardState { term: own.term, vote: own.vote, commit: own.commit.max(index) };
+            HardState { term: Term(own.term), vote: own.vote, commit: own.commit.max(index) };
         let log = cx.raw.mut_store().reopen(hard_state, state.conf_state.clone());
         cx.raw = RawNode::new(&raft_config(&cx.config, index), log, &cx.logger)
             .map_err(|error| raft_error("starting with a repaired state", error))?;
@@ -126,8 +126,8 @@ impl Core {
             "generation" => state.generation);
         // A new term may have come without a Ready, because entries were held back.
         self.writes.write_ready(cx, 0, &[], Some(hard_state));
-        let committed = cx.raw.raft.raft_log.commit_info();
-        self.adopt_state(index, committed, state);
+        let (commit, term) = cx.raw.raft.raft_log.commit_info();
+        self.adopt_state(index, (commit, Term(term)), state);
         self.update_status();
         self.campaign_if_alone()
     }

@@ -11,7 +11,7 @@ use ratoon_model::limits::APPEND_ENTRIES_MAX;
 use ratoon_model::log::LogEntry;
 use ratoon_model::proto::fields::count_nested;
 use ratoon_model::proto::internal::v1::LoggedEntry;
-use ratoon_model::types::{ConfState, NodeId};
+use ratoon_model::types::{ConfState, NodeId, Term};
 use thiserror::Error;
 
 use super::AttemptId;
@@ -55,7 +55,7 @@ pub fn decode_entry(stored: &LogEntry) -> Result<eraftpb::Entry, WireError> {
     refuse_groups(&stored.bytes, 0, |_, _| false)?;
     let mut entry = eraftpb::Entry::default();
     entry.merge_from_bytes(&stored.bytes).map_err(|e| WireError::Malformed(e.to_string()))?;
-    if entry.index != stored.index || entry.term != stored.term {
+    if entry.index != stored.index || entry.term != stored.term.0 {
         return Err(WireError::Malformed(format!(
             "entry {}/{} stored under {}/{}",
             entry.index, entry.term, stored.index, stored.term
@@ -65,10 +65,8 @@ pub fn decode_entry(stored: &LogEntry) -> Result<eraftpb::Entry, WireError> {
 }
 
 /// An entry with a command, as the log stores it.
-pub fn normal_entry(index: u64, term: u64, data: &Bytes) -> LogEntry {
-    let entry = eraftpb::Entry { index, term, data: data.clone(), ..eraftpb::Entry::default() };
-    let bytes = entry.write_to_bytes().expect("an entry has no required fields");
-    LogEntry { index, term, bytes: bytes.into() }
+pub fn normal_entry(index: u64, term: Term, data: &Bytes) -> LogEntry {
+    encode_entry(&eraftpb::Entry { index, term: term.0, data: data.clone(), ..Default::default() })
 }
 
 /// An entry as a backup stores it.
@@ -86,7 +84,7 @@ pub fn logged_entry(stored: &LogEntry) -> Result<LoggedEntry, WireError> {
 
 pub fn encode_entry(entry: &eraftpb::Entry) -> LogEntry {
     let bytes = entry.write_to_bytes().expect("a raft entry has no required fields");
-    LogEntry { index: entry.index, term: entry.term, bytes: Bytes::from(bytes) }
+    LogEntry { index: entry.index, term: Term(entry.term), bytes: Bytes::from(bytes) }
 }
 
 impl AttemptId {

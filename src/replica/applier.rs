@@ -334,13 +334,15 @@ fn versions_in(batch: &Batch) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_model::types::Term;
+
     use std::ops::Range;
 
     use super::*;
 
     fn job(indexes: Range<Index>, bytes: usize) -> ApplyJob {
         let payload = Payload::Command(vec![0; bytes].into());
-        let entry = |index| Committed { index, term: 1, payload: payload.clone() };
+        let entry = |index| Committed { index, term: Term(1), payload: payload.clone() };
         ApplyJob::Apply(1, indexes.map(entry).collect())
     }
 

@@ -88,7 +88,8 @@ pub fn decode(features: &Features, from: NodeId, bytes: Bytes) -> Result<Call, F
     let Forwarded { term, boot, attempts } = call.forwarded.unwrap_or_default();
     let mut routes = attempts
         .into_iter()
-        .map(|number| Route::Forwarded { attempt: AttemptId { node: from, boot, number }, term });
+        .map(|number| AttemptId { node: from, boot, number })
+        .map(|attempt| Route::Forwarded { attempt, term: Term(term) });
     let mut route_or = |otherwise| routes.next().unwrap_or(otherwise);
 
     Ok(match body {
@@ -159,14 +160,14 @@ pub fn encode_known(known: Known) -> KnownAddresses {
         .into_iter()
         .map(|(node, addresses)| NodeAddresses { node: node.0, addresses: Some(addresses) });
     let (commit_index, commit_term) = known.committed;
-    KnownAddresses { nodes: nodes.collect(), commit_index, commit_term }
+    KnownAddresses { nodes: nodes.collect(), commit_index, commit_term: commit_term.0 }
 }
 
 pub fn decode_known(known: KnownAddresses) -> Result<Known, Failure> {
     let nodes = known.nodes.into_iter();
     let addresses = nodes.map(|known| Ok((NodeId(known.node), addresses_from(known.addresses)?)));
     let addresses = addresses.collect::<Result<_, Failure>>()?;
-    Ok(Known { addresses, committed: (known.commit_index, known.commit_term) })
+    Ok(Known { addresses, committed: (known.commit_index, Term(known.commit_term)) })
 }
 
 /// Encodes the core's answer to a call.
@@ -225,7 +226,7 @@ impl Forwarding {
 
         let boot = self.requests[0].0.boot;
         let attempts = self.requests.iter().map(|(attempt, _)| attempt.number).collect();
-        let forwarded = Forwarded { term: self.term, boot, attempts };
+        let forwarded = Forwarded { term: self.term.0, boot, attempts };
         encode_call(&PeerRequest { body: Some(body), forwarded: Some(forwarded) })
     }
 

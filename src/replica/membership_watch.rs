@@ -136,7 +136,7 @@ impl MembershipWatch {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_model::types::{Addresses, ConfState};
+    use ratoon_model::types::{Addresses, ConfState, Term};
 
     use super::*;
 
@@ -159,7 +159,7 @@ mod tests {
         let book = AddressBook::new(OWN, at("new"), &nodes);
         let status = RaftStatus {
             role: Role::Learner,
-            term: 1,
+            term: Term(1),
             leader: Some(NodeId(2)),
             conf_state: ConfState::default(),
             elections: 1,

@@ -102,7 +102,7 @@ pub fn data_age(caught_up_at: Option<Instant>, last_commit_at: UnixTime, now: No
 
 #[cfg(test)]
 mod tests {
-    use ratoon_model::types::{ConfState, NodeId};
+    use ratoon_model::types::{ConfState, NodeId, Term};
 
     use super::*;
 
@@ -126,7 +126,7 @@ mod tests {
     fn a_node_is_ready_while_it_is_up_to_date_with_a_leader() {
         let raft_status = RaftStatus {
             role: Role::Learner,
-            term: 2,
+            term: Term(2),
             leader: Some(NodeId(1)),
             conf_state: ConfState::default(),
             elections: 1,

@@ -89,14 +89,15 @@ mod tests {
     use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
     use ratoon_model::storage::LogStorage;
     use ratoon_model::storage::memory::MemoryLog;
+    use ratoon_model::types::Term;
 
     use super::*;
 
     #[test]
     fn unreadable_entries_are_an_error_and_compacted_ones_are_not() {
-        let hard_state = HardState { term: 1, vote: 0, commit: 5 };
-        let log = MemoryLog::create(LogStart { index: 5, term: 1 }, hard_state);
-        let entry = |index| LogEntry { index, term: 1, bytes: "x".into() };
+        let hard_state = HardState { term: Term(1), vote: 0, commit: 5 };
+        let log = MemoryLog::create(LogStart { index: 5, term: Term(1) }, hard_state);
+        let entry = |index| LogEntry { index, term: Term(1), bytes: "x".into() };
         let write = LogWrite { entries: (6..10).map(entry).collect(), hard_state: None };
         log.write(&[write]).unwrap();
         let read = |from, to| match read_entries(&log, 1, (from, to), 100) {

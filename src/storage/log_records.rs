@@ -40,7 +40,7 @@ pub fn entry_index(key: &[u8]) -> Option<Index> {
 
 pub fn encode_entry(entry: &LogEntry) -> Vec<u8> {
     let mut payload = Vec::with_capacity(8 + entry.bytes.len());
-    payload.extend_from_slice(&entry.term.to_le_bytes());
+    payload.extend_from_slice(&entry.term.0.to_le_bytes());
     payload.extend_from_slice(&entry.bytes);
     frame::encode(VERSION, &entry_key(entry.index), &payload)
 }
@@ -61,25 +61,25 @@ fn split_entry(index: Index, value: &[u8]) -> Result<(Term, &[u8]), FrameError> 
     let (term, bytes) = payload
         .split_first_chunk::<8>()
         .ok_or_else(|| FrameError::Malformed("the entry has no term".to_owned()))?;
-    Ok((Term::from_le_bytes(*term), bytes))
+    Ok((Term(u64::from_le_bytes(*term)), bytes))
 }
 
 pub fn encode_hard_state(state: &HardState) -> Vec<u8> {
-    frame::encode_integers(VERSION, HARD_STATE_KEY, [state.term, state.vote, state.commit])
+    frame::encode_integers(VERSION, HARD_STATE_KEY, [state.term.0, state.vote, state.commit])
 }
 
 pub fn decode_hard_state(value: &[u8]) -> Result<HardState, FrameError> {
     let [term, vote, commit] = frame::decode_integers(VERSION, HARD_STATE_KEY, value)?;
-    Ok(HardState { term, vote, commit })
+    Ok(HardState { term: Term(term), vote, commit })
 }
 
 pub fn encode_start(start: &LogStart) -> Vec<u8> {
-    frame::encode_integers(VERSION, START_KEY, [start.index, start.term])
+    frame::encode_integers(VERSION, START_KEY, [start.index, start.term.0])
 }
 
 pub fn decode_start(value: &[u8]) -> Result<LogStart, FrameError> {
     let [index, term] = frame::decode_integers(VERSION, START_KEY, value)?;
-    Ok(LogStart { index, term })
+    Ok(LogStart { index, term: Term(term) })
 }
 
 #[cfg(test)]
@@ -92,18 +92,18 @@ mod tests {
 
     #[test]
     fn version_1_reads_and_writes_its_golden_bytes() {
-        let entry = LogEntry { index: 258, term: 3, bytes: Bytes::from_static(b"payload") };
+        let entry = LogEntry { index: 258, term: Term(3), bytes: Bytes::from_static(b"payload") };
         assert_eq!(HEXLOWER.encode(&entry_key(258)), "650000000000000102");
         let golden = "01a546230603000000000000007061796c6f6164";
         assert_eq!(HEXLOWER.encode(&encode_entry(&entry)), golden);
         assert_eq!(decode_entry(258, &HEXLOWER.decode(golden.as_bytes()).unwrap()), Ok(entry));
 
-        let state = HardState { term: 4, vote: 2, commit: 258 };
+        let state = HardState { term: Term(4), vote: 2, commit: 258 };
         let golden = "014f7a7408040000000000000002000000000000000201000000000000";
         assert_eq!(HEXLOWER.encode(&encode_hard_state(&state)), golden);
         assert_eq!(decode_hard_state(&HEXLOWER.decode(golden.as_bytes()).unwrap()), Ok(state));
 
-        let start = LogStart { index: 1, term: 1 };
+        let start = LogStart { index: 1, term: Term(1) };
         let golden = "018575b80701000000000000000100000000000000";
         assert_eq!(HEXLOWER.encode(&encode_start(&start)), golden);
         assert_eq!(decode_start(&HEXLOWER.decode(golden.as_bytes()).unwrap()), Ok(start));
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn an_entry_under_another_index_is_refused() {
-        let entry = LogEntry { index: 7, term: 3, bytes: Bytes::new() };
+        let entry = LogEntry { index: 7, term: Term(3), bytes: Bytes::new() };
         assert!(decode_entry(8, &encode_entry(&entry)).is_err());
     }
 

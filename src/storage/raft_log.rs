@@ -615,7 +615,7 @@ fn check_entries(database: &DB, bounds: &LogBounds) -> Result<(), StorageError> 
 
     let mut index = bounds.last;
     let mut bytes = 0;
-    let mut term_above = Term::MAX;
+    let mut term_above = Term(u64::MAX);
     iterator.seek(entry_key(index));
     loop {
         let entry = expect_entry(&iterator, index)?;

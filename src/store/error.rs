@@ -5,7 +5,7 @@
 
 use ratoon_model::codec::DecodeError;
 use ratoon_model::kv::{Family, KvError};
-use ratoon_model::types::{Code, Failure, Index};
+use ratoon_model::types::{Code, Failure, Index, Term};
 use thiserror::Error;
 
 /// The state machine cannot continue. Halt: a node that skipped an entry would diverge from its
@@ -23,7 +23,7 @@ pub enum StateError {
     Missing,
     /// Halt: the caller passed the wrong entry.
     #[error("entry {index} of term {term} cannot follow {applied} of term {applied_term}")]
-    OutOfOrder { index: Index, term: u64, applied: Index, applied_term: u64 },
+    OutOfOrder { index: Index, term: Term, applied: Index, applied_term: Term },
     /// Halt, and upgrade the node: a newer release wrote an entry or a row.
     #[error("this release is too old for the state: {problem}")]
     TooOld { problem: String },

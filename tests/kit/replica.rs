@@ -197,7 +197,7 @@ impl Replica {
     /// Applies a payload at the next index.
     pub fn apply(&mut self, payload: Payload) -> Result<Outcome, StateError> {
         let index = self.state.applied() + 1;
-        let committed = Committed { index, term: 2, payload };
+        let committed = Committed { index, term: Term(2), payload };
         self.state.apply(&self.store.latest(), &mut self.batch, &committed)
     }
 

@@ -3,14 +3,16 @@
 
 use std::fmt;
 
+use ratoon_model::types::Term;
+
 /// Fields of a Raft message that checks and traces use.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Message {
     /// Number of the message type.
     pub kind: u64,
-    pub term: u64,
+    pub term: Term,
     /// Term of the previous entry.
-    pub log_term: u64,
+    pub log_term: Term,
     /// An index, whose meaning depends on the type.
     pub index: u64,
     /// Number of entries.
@@ -83,8 +85,8 @@ pub fn peek(bytes: &[u8]) -> Message {
         };
         match tag >> 3 {
             1 => message.kind = value,
-            4 => message.term = value,
-            5 => message.log_term = value,
+            4 => message.term = Term(value),
+            5 => message.log_term = Term(value),
             6 => message.index = value,
             7 => message.entries += 1,
             8 => message.commit = value,

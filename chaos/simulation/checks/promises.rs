@@ -29,7 +29,7 @@ impl Promises {
 
     /// Called when a node boots with this hard state.
     pub fn boot(&mut self, node: NodeId, hard_state: HardState) -> Result<()> {
-        let sent_term = self.terms.get(&node).copied().unwrap_or(0);
+        let sent_term = self.terms.get(&node).copied().unwrap_or(Term(0));
         ensure!(
             hard_state.term >= sent_term,
             "it has sent messages in term {sent_term} and restarts in term {}",

@@ -10,8 +10,8 @@ use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     Action, Addresses, ClusterId, ClusterTime, CollectionName, Command, Committed, Condition,
-    Digest, EncodedResponse, Node, NodeId, Payload, Pin, Request, SnapshotId, UnixTime, Write,
-    WriteBatch,
+    Digest, EncodedResponse, Node, NodeId, Payload, Pin, Request, SnapshotId, Term, UnixTime,
+    Write, WriteBatch,
 };
 use ratoon_model::{codec, manifest};
 use ratoon_snapshot::proto::PullRequest;
@@ -43,7 +43,7 @@ fn a_wrong_answer_and_a_lost_command_are_detected() {
     let request = codec::encode_request(&Request::from(Command::OPEN_SESSION));
     let time = crate::cluster::EPOCH_MS;
     let payload = Payload::Command(codec::encode_entry(ClusterTime::from_millis(time), &request));
-    let entry = Committed { index: 2, term: 1, payload };
+    let entry = Committed { index: 2, term: Term(1), payload };
     let mut model = Model::default();
     model.follow(std::slice::from_ref(&entry)).unwrap();
     let opened = |session| EncodedResponse::of(&v1::OpenSessionResponse { session });
@@ -65,43 +65,43 @@ fn records_that_a_leader_accepts_for_a_full_disk_are_detected() {
         let data = codec::encode_entry(ClusterTime::from_millis(1), &request);
         // Field 4 of an entry is its data.
         let bytes = [&[0x22, u8::try_from(data.len()).unwrap()], &data[..]].concat().into();
-        LogWrite { entries: vec![LogEntry { index: 9, term: 4, bytes }], hard_state: None }
+        LogWrite { entries: vec![LogEntry { index: 9, term: Term(4), bytes }], hard_state: None }
     };
     let put = entry(Write::put(&name, "k", "v"));
     let deletion = entry(Write::delete(&name, "k"));
     let mut disks = DiskSpace::default();
-    disks.leader_writes(ONE, 4, &put, 50).unwrap();
+    disks.leader_writes(ONE, Term(4), &put, 50).unwrap();
     disks.hears((ONE, TWO), 0, 10..90);
-    disks.leader_writes(ONE, 4, &put, 50).unwrap_err();
-    disks.leader_writes(ONE, 4, &deletion, 50).unwrap();
-    disks.leader_writes(ONE, 4, &put, 95).unwrap();
+    disks.leader_writes(ONE, Term(4), &put, 50).unwrap_err();
+    disks.leader_writes(ONE, Term(4), &deletion, 50).unwrap();
+    disks.leader_writes(ONE, Term(4), &put, 95).unwrap();
     disks.hears((ONE, TWO), 7, 60..99);
-    disks.leader_writes(ONE, 4, &put, 70).unwrap();
+    disks.leader_writes(ONE, Term(4), &put, 70).unwrap();
 }
 
 #[test]
 fn two_leaders_of_a_term_are_detected() {
     let mut elections = Elections::default();
-    assert!(elections.leads(ONE, 3).unwrap());
-    assert!(!elections.leads(ONE, 3).unwrap());
-    elections.leads(TWO, 3).unwrap_err();
+    assert!(elections.leads(ONE, Term(3)).unwrap());
+    assert!(!elections.leads(ONE, Term(3)).unwrap());
+    elections.leads(TWO, Term(3)).unwrap_err();
 }
 
 #[test]
 fn a_second_vote_in_a_term_is_detected_even_after_a_crash() {
-    let vote = Message { kind: VOTE_RESPONSE, term: 4, ..Message::default() };
+    let vote = Message { kind: VOTE_RESPONSE, term: Term(4), ..Message::default() };
     let mut promises = Promises::default();
     promises.sends(ONE, TWO, &vote, |_, _| false).unwrap();
-    promises.boot(ONE, HardState { term: 4, vote: 2, commit: 0 }).unwrap();
+    promises.boot(ONE, HardState { term: Term(4), vote: 2, commit: 0 }).unwrap();
     promises.sends(ONE, NodeId(3), &vote, |_, _| false).unwrap_err();
 }
 
 #[test]
 fn a_lost_term_and_an_early_acknowledgement_are_detected() {
-    let ack = Message { kind: APPEND_RESPONSE, term: 4, index: 9, ..Message::default() };
+    let ack = Message { kind: APPEND_RESPONSE, term: Term(4), index: 9, ..Message::default() };
     let mut logs = LogMatching::default();
     let mut promises = Promises::default();
-    logs.installs(ONE, LogStart { index: 7, term: 3 }).unwrap();
+    logs.installs(ONE, LogStart { index: 7, term: Term(3) }).unwrap();
     let mut sends = |logs: &LogMatching| {
         promises.sends(ONE, TWO, &ack, |index, term| logs.has_unsynced(ONE, index, term))
     };
@@ -114,11 +114,11 @@ fn a_lost_term_and_an_early_acknowledgement_are_detected() {
     // A newer leader replaces durable entries.
     logs.persists(ONE, 3, &write_of(8, 5, b"c")).unwrap();
     sends(&logs).unwrap();
-    promises.boot(ONE, HardState { term: 3, vote: 0, commit: 0 }).unwrap_err();
+    promises.boot(ONE, HardState { term: Term(3), vote: 0, commit: 0 }).unwrap_err();
 }
 
 fn write_of(index: u64, term: u64, content: &'static [u8]) -> LogWrite {
-    let entries = vec![LogEntry { index, term, bytes: Bytes::from_static(content) }];
+    let entries = vec![LogEntry { index, term: Term(term), bytes: Bytes::from_static(content) }];
     LogWrite { entries, hard_state: None }
 }
 
@@ -126,7 +126,7 @@ fn write_of(index: u64, term: u64, content: &'static [u8]) -> LogWrite {
 fn two_contents_of_one_entry_are_detected() {
     let mut logs = LogMatching::default();
     for node in [ONE, TWO] {
-        logs.installs(node, LogStart { index: 1, term: 1 }).unwrap();
+        logs.installs(node, LogStart { index: 1, term: Term(1) }).unwrap();
     }
     logs.persists(ONE, 1, &write_of(2, 1, b"a")).unwrap();
     logs.synced(ONE, 1).unwrap();
@@ -138,18 +138,18 @@ fn two_contents_of_one_entry_are_detected() {
 fn a_leader_that_lacks_committed_entries_is_detected() {
     let mut logs = LogMatching::default();
     let mut committed = CommittedLog::default();
-    logs.installs(ONE, LogStart { index: 1, term: 1 }).unwrap();
-    committed.note_commit(1, 2, Some(1));
-    leader_completeness::check(ONE, 1, &logs, &committed).unwrap();
-    leader_completeness::check(ONE, 2, &logs, &committed).unwrap_err();
+    logs.installs(ONE, LogStart { index: 1, term: Term(1) }).unwrap();
+    committed.note_commit(Term(1), 2, Some(Term(1)));
+    leader_completeness::check(ONE, Term(1), &logs, &committed).unwrap();
+    leader_completeness::check(ONE, Term(2), &logs, &committed).unwrap_err();
     logs.persists(ONE, 1, &write_of(2, 1, b"a")).unwrap();
-    leader_completeness::check(ONE, 2, &logs, &committed).unwrap();
+    leader_completeness::check(ONE, Term(2), &logs, &committed).unwrap();
     logs.persists(ONE, 2, &write_of(2, 2, b"b")).unwrap();
-    leader_completeness::check(ONE, 2, &logs, &committed).unwrap_err();
+    leader_completeness::check(ONE, Term(2), &logs, &committed).unwrap_err();
 }
 
 fn entry(index: u64, content: &'static [u8]) -> Committed {
-    Committed { index, term: 1, payload: Payload::Command(Bytes::from_static(content)) }
+    Committed { index, term: Term(1), payload: Payload::Command(Bytes::from_static(content)) }
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_state_that_loses_flushed_data_is_detected() {
 
 #[test]
 fn a_compaction_beyond_the_durable_state_or_a_pin_is_detected() {
-    let start = LogStart { index: 10, term: 1 };
+    let start = LogStart { index: 10, term: Term(1) };
     let pin =
         |receiver, index| Pin { receiver, index, snapshot: None, renewed_at: ClusterTime::ZERO };
     compaction::check(ONE, start, 10, &[pin(TWO, 10)]).unwrap();
@@ -326,7 +326,7 @@ fn a_pin_that_is_released_too_early_is_detected() {
     let entry = |index, time, command| {
         let request = codec::encode_request(&Request::from(command));
         let payload = Payload::Command(codec::encode_entry(time, &request));
-        Committed { index, term: 1, payload }
+        Committed { index, term: Term(1), payload }
     };
     let set = |time| entry(2, time, Command::set_pin(TWO, 9, None));
     let release = |time| entry(3, time, Command::release_pin(TWO));
@@ -347,7 +347,7 @@ fn a_pin_that_is_released_too_early_is_detected() {
     for (applied, is_early) in [(1, true), (2, false)] {
         let mut pins = pins::Pins::default();
         pins.follow(&set(ClusterTime::from_millis(1_000)), 500, |_, _| true).unwrap();
-        pins.note_release((3, 1), applied);
+        pins.note_release((3, Term(1)), applied);
         assert_eq!(
             pins.follow(&release(ClusterTime::from_millis(2_000)), 500, |_, _| true).is_err(),
             is_early
@@ -377,7 +377,7 @@ fn a_request_to_a_source_that_did_not_offer_the_snapshot_is_detected() {
 
 #[test]
 fn an_install_with_writes_in_flight_is_detected() {
-    let start = LogStart { index: 7, term: 3 };
+    let start = LogStart { index: 7, term: Term(3) };
     let mut logs = LogMatching::default();
     logs.installs(ONE, start).unwrap();
     logs.persists(ONE, 1, &write_of(8, 3, b"a")).unwrap();
@@ -395,18 +395,18 @@ fn an_install_with_writes_in_flight_is_detected() {
 fn a_peer_that_neither_progresses_nor_pulls_is_detected() {
     let peer = |matched, is_pulling| [Peer { node: TWO, matched, is_pulling }];
     let mut paused = Paused::default();
-    paused.observe(0, 1, 9, &peer(5, false), 100).unwrap();
-    paused.observe(100, 1, 9, &peer(5, false), 100).unwrap();
-    paused.observe(101, 1, 9, &peer(5, false), 100).unwrap_err();
+    paused.observe(0, Term(1), 9, &peer(5, false), 100).unwrap();
+    paused.observe(100, Term(1), 9, &peer(5, false), 100).unwrap();
+    paused.observe(101, Term(1), 9, &peer(5, false), 100).unwrap_err();
     // Each of these is permitted: the peer made progress, it pulls, it is up to date, or the leader
     // is new.
-    paused.observe(500, 1, 9, &peer(6, false), 100).unwrap();
-    paused.observe(900, 1, 9, &peer(6, true), 100).unwrap();
-    paused.observe(1_000, 1, 9, &peer(6, false), 100).unwrap();
-    paused.observe(1_100, 1, 9, &peer(9, false), 100).unwrap();
-    paused.observe(1_900, 1, 9, &peer(9, false), 100).unwrap();
-    paused.observe(2_000, 2, 12, &peer(9, false), 100).unwrap();
-    paused.observe(2_101, 2, 12, &peer(9, false), 100).unwrap_err();
+    paused.observe(500, Term(1), 9, &peer(6, false), 100).unwrap();
+    paused.observe(900, Term(1), 9, &peer(6, true), 100).unwrap();
+    paused.observe(1_000, Term(1), 9, &peer(6, false), 100).unwrap();
+    paused.observe(1_100, Term(1), 9, &peer(9, false), 100).unwrap();
+    paused.observe(1_900, Term(1), 9, &peer(9, false), 100).unwrap();
+    paused.observe(2_000, Term(2), 12, &peer(9, false), 100).unwrap();
+    paused.observe(2_101, Term(2), 12, &peer(9, false), 100).unwrap_err();
 }
 
 #[test]

@@ -17,7 +17,8 @@ use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
 use ratoon_model::types::{
-    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient, UnixTime,
+    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient, Term,
+    UnixTime,
 };
 use ratoon_raft::{Config, Core};
 use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
@@ -65,8 +66,8 @@ impl Cluster {
         let state = MemoryState::new();
         let genesis = self.genesis();
         state.write(&store::genesis(&genesis)).expect("memory does not fail");
-        let start = LogStart { index: 1, term: 1 };
-        self.found(FOUNDER, &state, start, HardState { term: 1, vote: 0, commit: 1 });
+        let start = LogStart { index: 1, term: Term(1) };
+        self.found(FOUNDER, &state, start, HardState { term: Term(1), vote: 0, commit: 1 });
     }
 
     /// Starts the only node, the operator and the faults.
@@ -221,7 +222,7 @@ impl Cluster {
         let OpenedState { live: running, state, .. } = opened;
         self.checks.boot(node, log.hard_state(), &boot)?;
         self.checks.mirror_log(node, &log)?;
-        self.trace.note(now_us, node, "boot", [boot.applied, boot.hard_state.term]);
+        self.trace.note(now_us, node, "boot", [boot.applied, boot.hard_state.term.0]);
         let is_alone = boot.conf_state.voters == [node.0];
         self.figures.lone_voter_boots += u64::from(self.machine(node).life > 1 && is_alone);
         let core = Core::new(config, boot, Box::new(log), now, &logger)

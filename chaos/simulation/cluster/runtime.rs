@@ -113,7 +113,7 @@ impl Cluster {
         match output {
             Output::Send { to, bytes, .. } => {
                 let message = message::peek(bytes);
-                trace.note(now, node, message.kind(), [to.0, message.term, message.index]);
+                trace.note(now, node, message.kind(), [to.0, message.term.0, message.index]);
                 trace.describe(now, node, || format!("{message:?}"));
                 self.checks.sends(node, *to, &message)?;
                 self.figures.messages += 1;
@@ -143,7 +143,7 @@ impl Cluster {
                 self.figures.membership_changes += changes.count() as u64;
             }
             Output::CompactLog { start } => {
-                trace.note(now, node, "compact", [start.index, start.term]);
+                trace.note(now, node, "compact", [start.index, start.term.0]);
                 self.figures.compactions += 1;
                 let disk = &self.machine(node).disk;
                 let persisted =
@@ -172,7 +172,7 @@ impl Cluster {
             }
             Output::Changed(raft_status) => {
                 let leader = raft_status.leader.map_or(0, |leader| leader.0);
-                trace.note(now, node, "changed", [raft_status.term, leader]);
+                trace.note(now, node, "changed", [raft_status.term.0, leader]);
                 self.figures.elections += self.checks.raft_status(node, raft_status)?;
             }
             other => trace.describe(now, node, || format!("{other:?}")),

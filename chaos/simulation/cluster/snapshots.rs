@@ -77,7 +77,7 @@ impl Cluster {
         let manifest = Manifest {
             cluster: manifest::cluster_id(cluster),
             index: state.applied(),
-            term: state.applied_term(),
+            term: state.applied_term().0,
             metadata: manifest::metadata(state.conf_state()),
             chunk_bytes,
             parts: described.collect(),

@@ -12,7 +12,7 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::SESSIONS_MAX;
 use ratoon_model::types::{
     Addresses, ClusterId, ClusterTime, Command, Committed, Failure, Keyring, Node, NodeId, Payload,
-    Purged, RegisteredClient, Release, Request, ScanOptions, UnixTime,
+    Purged, RegisteredClient, Release, Request, ScanOptions, Term, UnixTime,
 };
 use ratoon_simulation::model::draw::Draw;
 use ratoon_simulation::model::fields::decode_valid;
@@ -180,7 +180,7 @@ impl Stage {
         let bytes = step.request.as_ref().map(codec::encode_request).unwrap_or_default();
         let payload =
             Payload::Command(codec::encode_entry(ClusterTime::from_millis(step.time), &bytes));
-        let entry = Committed { index: self.model.index() + 1, term: 2, payload };
+        let entry = Committed { index: self.model.index() + 1, term: Term(2), payload };
         let expected = match &step.request {
             Some(request) => match decode_valid(bytes) {
                 Ok(_) => self.model.apply(step.time, request),

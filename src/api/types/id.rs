@@ -12,8 +12,6 @@ pub type Index = u64;
 /// Identifies a collection, regardless of its name; never reused.
 pub type CollectionId = u64;
 
-pub type Term = u64;
-
 /// A Raft peer. Never reused: a wiped machine joins as a new node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u64);

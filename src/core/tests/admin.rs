@@ -6,7 +6,7 @@ use futures::future::pending;
 use ratoon_core::admin::*;
 use ratoon_model::types::{
     Addresses, Code, Command, ConfState, Failure, Grants, Issued, JoinKeys, Keyring,
-    MembershipChange, Name, NodeId, RegisteredClient, Release, Role, UnixTime, Validity,
+    MembershipChange, Name, NodeId, RegisteredClient, Release, Role, Term, UnixTime, Validity,
 };
 use ratoon_raft::RaftStatus;
 use ratoon_store::read;
@@ -162,7 +162,7 @@ fn the_successor_of_a_leader_is_the_other_voter_with_the_longest_log() {
     let conf_state = ConfState { voters: vec![1, 2, 3], learners: vec![4], ..ConfState::default() };
     let node = NodeId(1);
     let role = Role::Leader;
-    let leading = RaftStatus { role, term: 1, leader: Some(node), conf_state, elections: 1 };
+    let leading = RaftStatus { role, term: Term(1), leader: Some(node), conf_state, elections: 1 };
     let matched = [(1, 9), (2, 8), (3, 7), (4, 9)].map(|(id, index)| (NodeId(id), index));
     assert_eq!(successor(node, &leading, &matched), Some(NodeId(2)));
     assert_eq!(successor(node, &leading, &matched[..1]), None);

@@ -8,7 +8,7 @@ use ratoon_access::tables::Invitation;
 use ratoon_branches::tables::MergeBase;
 use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
-use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, LayerId, UnixTime};
+use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, LayerId, Term, UnixTime};
 use ratoon_quotas::tables::{Account, PrefixLengths};
 use ratoon_store::stored::*;
 use ratoon_watches::tables::{MirrorReport, Slot};
@@ -42,7 +42,7 @@ fn the_encoding_of_cluster_rows_is_stable() {
     golden(
         &Applied {
             index: 300,
-            term: 2,
+            term: Term(2),
             time: CommitTime {
                 monotonic: ClusterTime::from_millis(3),
                 assumed: ClusterTime::from_millis(4),

@@ -34,7 +34,7 @@ use ratoon_model::proto::internal::v1::{OpenedView, RowRange, RowSum};
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StagedState;
 use ratoon_model::types::{
-    Code, Command, Failure, Index, Instant, NodeId, REPAIR_COMPLETED, ScrubCommand,
+    Code, Command, Failure, Index, Instant, NodeId, REPAIR_COMPLETED, ScrubCommand, Term,
 };
 use ratoon_raft::Input;
 use slog::{error, info, warn};
@@ -383,7 +383,7 @@ impl Running {
         let log = || self.host.disk().log();
         let mut seen_last_index = None;
         let mut deadline = Instant::ZERO;
-        while log().term(opened.index) != Ok(Some(opened.term)) {
+        while log().term(opened.index) != Ok(Some(Term(opened.term))) {
             let last_index = Some(log().last_index());
             if last_index != seen_last_index {
                 seen_last_index = last_index;

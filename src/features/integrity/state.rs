@@ -141,7 +141,13 @@ pub fn status(view: &dyn View) -> Result<ScrubStatus, StateError> {
 pub fn opened(view: &dyn View) -> Result<OpenedView, StateError> {
     let Applied { index, term, chain, .. } = APPLIED.read(view)?;
     let uncompared = row(view)?.uncompared.into_keys().collect();
-    Ok(OpenedView { index, term, chain, voters: read::conf_state(view)?.voters, uncompared })
+    Ok(OpenedView {
+        index,
+        term: term.0,
+        chain,
+        voters: read::conf_state(view)?.voters,
+        uncompared,
+    })
 }
 
 /// All layers that a collection reads, now or in its history. None if it has been dropped or renamed.

@@ -28,7 +28,7 @@ use crate::log::{HardState, InstallPlan, LogStart};
 use crate::manifest::{decode_reference, metadata};
 use crate::proto::internal::v1 as wire;
 use crate::proto::v1;
-use crate::types::{Addresses, ClusterTime, ConfState, SnapshotId, UnixTime};
+use crate::types::{Addresses, ClusterTime, ConfState, SnapshotId, Term, UnixTime};
 
 fn id() -> SnapshotId {
     SnapshotId::of(b"manifest")
@@ -336,8 +336,8 @@ fn checked_frames() {
 fn install_plans() {
     let plan = InstallPlan {
         id: id(),
-        start: LogStart { index: 1000, term: 3 },
-        hard_state: HardState { term: 4, vote: 2, commit: 1000 },
+        start: LogStart { index: 1000, term: Term(3) },
+        hard_state: HardState { term: Term(4), vote: 2, commit: 1000 },
         generation: 5,
     };
     Target::new("install-plan", vec![("plan", encode_install_plan(&plan))]).run(|input| {

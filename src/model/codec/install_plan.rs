@@ -2,6 +2,7 @@
 
 use super::frame::{self, FrameError};
 use crate::log::{HardState, InstallPlan, LogStart};
+use crate::types::Term;
 
 const VERSION: u8 = 1;
 const NAME: &[u8] = b"install plan";
@@ -13,7 +14,7 @@ pub fn encode_install_plan(plan: &InstallPlan) -> Vec<u8> {
     let (id, _) = id.0.as_chunks::<8>();
     let [a, b, c, d] = [0, 1, 2, 3].map(|nth| u64::from_le_bytes(id[nth]));
     let HardState { term, vote, commit } = *hard_state;
-    let integers = [a, b, c, d, start.index, start.term, term, vote, commit, *generation];
+    let integers = [a, b, c, d, start.index, start.term.0, term.0, vote, commit, *generation];
     frame::encode_integers(VERSION, NAME, integers)
 }
 
@@ -26,8 +27,8 @@ pub fn decode_install_plan(bytes: &[u8]) -> Result<InstallPlan, FrameError> {
     }
     Ok(InstallPlan {
         id: ratoon_snapshot::Digest(id),
-        start: LogStart { index: start_index, term: start_term },
-        hard_state: HardState { term, vote, commit },
+        start: LogStart { index: start_index, term: Term(start_term) },
+        hard_state: HardState { term: Term(term), vote, commit },
         generation,
     })
 }
@@ -42,8 +43,8 @@ mod tests {
     fn example() -> InstallPlan {
         InstallPlan {
             id: ratoon_snapshot::Digest([7; 32]),
-            start: LogStart { index: 1000, term: 3 },
-            hard_state: HardState { term: 4, vote: 2, commit: 1000 },
+            start: LogStart { index: 1000, term: Term(3) },
+            hard_state: HardState { term: Term(4), vote: 2, commit: 1000 },
             generation: 5,
         }
     }

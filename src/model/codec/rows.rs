@@ -5,7 +5,7 @@ use bincode::{BorrowDecode, Encode};
 use ratoon_api::proto::DecodeError;
 
 use super::local;
-use crate::types::{self, ClusterTime, CommitTime, NodeId};
+use crate::types::{self, ClusterTime, CommitTime, NodeId, Term};
 
 pub trait Row: Encode {
     /// Name of the row in errors.
@@ -50,7 +50,7 @@ formats! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Applied {
     pub index: u64,
-    pub term: u64,
+    pub term: Term,
     pub time: CommitTime,
     pub clock: ClockSteps,
     /// The hash of all writes so far: see `store::chained`.

@@ -8,6 +8,10 @@ use bincode::{Decode, Encode};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
 pub struct LayerId(pub u64);
 
+/// A Raft term, which has at most one leader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
+pub struct Term(pub u64);
+
 impl LayerId {
     pub fn next(self) -> LayerId {
         LayerId(self.0 + 1)
@@ -25,3 +29,4 @@ macro_rules! show_as_number {
 }
 
 show_as_number!(LayerId: Display, Debug);
+show_as_number!(Term: Display, Debug);

@@ -8,7 +8,7 @@ use raft::eraftpb::{
 };
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::log::LogEntry;
-use ratoon_model::types::{NodeId, UnixTime};
+use ratoon_model::types::{NodeId, Term, UnixTime};
 
 use super::Tester;
 use crate::config::Halt;
@@ -89,10 +89,10 @@ fn messages_of_peers() {
         let decode = |bytes: &[u8]| decode_message(&Bytes::copy_from_slice(bytes));
         if let Ok(message) = decode(input) {
             for own in [
-                LocalState { node: NodeId(message.to), term: 2, last: 6, leads: false },
+                LocalState { node: NodeId(message.to), term: Term(2), last: 6, leads: false },
                 LocalState {
                     node: NodeId(message.to),
-                    term: u64::MAX,
+                    term: Term(u64::MAX),
                     last: u64::MAX,
                     leads: true,
                 },
@@ -114,8 +114,11 @@ fn entries_of_the_log() {
         ("conf-change", encode_entry(&change).bytes.to_vec()),
     ];
     Target::new("raft-entry", examples).run(|input| {
-        let stored =
-            |bytes: &[u8]| LogEntry { index: 7, term: 2, bytes: Bytes::copy_from_slice(bytes) };
+        let stored = |bytes: &[u8]| LogEntry {
+            index: 7,
+            term: Term(2),
+            bytes: Bytes::copy_from_slice(bytes),
+        };
         let decode = |bytes: &[u8]| decode_entry(&stored(bytes));
         round_trips(input, decode, |entry| encode_entry(entry).bytes)
     });

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft::eraftpb::{Message, MessageType};
 use ratoon_model::log::InstallPlan;
 use ratoon_model::storage::LogStorage as _;
-use ratoon_model::types::{Code, CommitTime, NodeId, Role, SnapshotId};
+use ratoon_model::types::{Code, CommitTime, NodeId, Role, SnapshotId, Term};
 use ratoon_snapshot::{SnapshotReference, SnapshotSource};
 
 use super::{Tester, entry, members, message, snapshot_at};
@@ -26,7 +26,7 @@ fn offer(meta: &SnapshotMeta, term: u64) -> Message {
     offer.mut_snapshot().data = reference.encode().unwrap();
     let metadata = offer.mut_snapshot().mut_metadata();
     metadata.index = meta.index;
-    metadata.term = meta.term;
+    metadata.term = meta.term.0;
     metadata.set_conf_state(conf_state_to_raft(&meta.conf_state));
     offer
 }
@@ -74,7 +74,7 @@ impl Tester {
 
     /// Reports a state at an entry of term 2 as repaired, and prepares it if the core asks for that.
     fn repair(&mut self, index: u64) -> SnapshotId {
-        let meta = SnapshotMeta { term: 2, ..snapshot_at(index) };
+        let meta = SnapshotMeta { term: Term(2), ..snapshot_at(index) };
         let id = meta.id;
         self.input(Input::RepairDurable(meta));
         if self.take(|output| matches!(output, Output::PrepareSnapshot { .. })) > 0 {
@@ -170,7 +170,7 @@ fn a_snapshot_offered_by_an_old_leader_is_installed_under_a_new_one() {
     node.prepare(&snapshot_at(50));
     // Commit index, vote and the log's new start become durable atomically.
     let plan = node.plan().unwrap();
-    assert_eq!((plan.start.index, plan.hard_state.commit, plan.hard_state.term), (50, 50, 4));
+    assert_eq!((plan.start.index, plan.hard_state.commit, plan.hard_state.term), (50, 50, Term(4)));
 }
 
 #[test]

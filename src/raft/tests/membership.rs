@@ -3,7 +3,7 @@
 use raft::eraftpb::MessageType;
 use ratoon_model::codec::encode_request;
 use ratoon_model::log::HardState;
-use ratoon_model::types::{Code, Command, MembershipChange, Name, NodeId, Role};
+use ratoon_model::types::{Code, Command, MembershipChange, Name, NodeId, Role, Term};
 
 use super::{ELECTION_TICKS, TICK_MS, Tester, boot, entry, message, ticks_in};
 use crate::conf_changes::FIRST_ANSWER_DELAY_MAX;
@@ -105,9 +105,9 @@ fn a_node_without_a_leader_learns_from_others_what_is_committed() {
     append.mut_entries().push(entry(7, 2, vec![7]));
     node.deliver(append);
     assert_eq!(node.core.applied_index(), 6);
-    node.input(Input::Committed(7, 1));
+    node.input(Input::Committed(7, Term(1)));
     assert_eq!(node.core.applied_index(), 6, "this node has another entry there");
-    node.input(Input::Committed(7, 2));
+    node.input(Input::Committed(7, Term(2)));
     assert_eq!(node.core.applied_index(), 7);
 }
 

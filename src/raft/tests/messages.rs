@@ -5,14 +5,14 @@ use proptest::prelude::*;
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
 use ratoon_model::limits::{ENTRY_BYTES_MAX, REQUEST_BYTES_MAX};
-use ratoon_model::types::{Code, NodeId};
+use ratoon_model::types::{Code, NodeId, Term};
 
 use super::{Tester, entry, message};
 use crate::config::Halt;
 use crate::io::Input;
 use crate::message_validation::{LocalState, READ_CONTEXT_BYTES, TERM_LEAP_MAX, validate};
 
-const LOCAL: LocalState = LocalState { node: NodeId(3), term: 3, last: 4, leads: true };
+const LOCAL: LocalState = LocalState { node: NodeId(3), term: Term(3), last: 4, leads: true };
 
 fn is_valid(message: &Message) -> bool {
     validate(message, NodeId(1), LOCAL).is_ok()

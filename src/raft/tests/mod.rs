@@ -50,7 +50,7 @@ const ELECTION_TICKS: usize = 10;
 const LEASE: Duration = Duration::from_secs(5);
 const APPEND_WINDOW_BYTES: u64 = 4 << 20;
 /// The entry before the first entry of each log.
-const START: LogStart = LogStart { index: 5, term: 1 };
+const START: LogStart = LogStart { index: 5, term: Term(1) };
 
 /// A core of a cluster with voters 1 to 3 and learner 4.
 struct Tester {
@@ -143,7 +143,7 @@ fn start(node: u64, boot: Boot, log: &MemoryLog, now: Now) -> Result<Core, Halt>
 
 impl Tester {
     fn new(node: u64) -> Tester {
-        let hard_state = HardState { term: 1, vote: 0, commit: START.index };
+        let hard_state = HardState { term: Term(1), vote: 0, commit: START.index };
         let log = MemoryLog::create(START, hard_state);
         let now = Now { instant: Instant::ZERO, unix: UnixTime::from_millis(1_700_000_000_000) };
         let time = CommitTime::new(now.unix);
@@ -182,7 +182,7 @@ impl Tester {
         let mut follower = Tester::new(node);
         let mut append = message(MessageType::MsgAppend, 1, node, 2);
         append.index = START.index;
-        append.log_term = START.term;
+        append.log_term = START.term.0;
         append.commit = 6;
         append.mut_entries().push(entry(6, 2, Vec::new()));
         follower.deliver(append);
@@ -431,7 +431,7 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     message
 }
 
-fn entry(index: Index, term: Term, data: Vec<u8>) -> Entry {
+fn entry(index: Index, term: u64, data: Vec<u8>) -> Entry {
     let mut entry = Entry::default();
     entry.index = index;
     entry.term = term;
@@ -441,7 +441,7 @@ fn entry(index: Index, term: Term, data: Vec<u8>) -> Entry {
 
 fn snapshot_at(index: Index) -> SnapshotMeta {
     let id = ratoon_snapshot::Digest::of(&index.to_be_bytes());
-    SnapshotMeta { id, index, term: 2, conf_state: members() }
+    SnapshotMeta { id, index, term: Term(2), conf_state: members() }
 }
 
 fn offer_at(index: Index) -> Offer {
@@ -450,7 +450,7 @@ fn offer_at(index: Index) -> Offer {
 
 #[test]
 fn a_log_that_contradicts_the_state_is_an_error() {
-    let good = HardState { term: 1, vote: 0, commit: START.index };
+    let good = HardState { term: Term(1), vote: 0, commit: START.index };
     let log = MemoryLog::create(START, good);
     let now = Now { instant: Instant::ZERO, unix: UnixTime::ZERO };
     let last = START.index;
@@ -458,7 +458,7 @@ fn a_log_that_contradicts_the_state_is_an_error() {
         ("the state ends before the log begins", good, last - 1),
         ("the state ends after the log", good, last + 1),
         ("more was committed than the log contains", HardState { commit: last + 1, ..good }, last),
-        ("the log begins in a later term", HardState { term: 0, ..good }, last),
+        ("the log begins in a later term", HardState { term: Term(0), ..good }, last),
     ];
     for (case, hard_state, applied) in cases {
         let error = start(1, boot(hard_state, applied), &log, now).err();
@@ -514,7 +514,7 @@ fn a_vote_is_sent_only_once_it_is_durable() {
     let mut voter = Tester { holds_writes: true, ..Tester::new(2) };
     let mut request = message(MessageType::MsgRequestVote, 1, 2, 5);
     request.index = START.index;
-    request.log_term = START.term;
+    request.log_term = START.term.0;
     voter.deliver(request);
     assert_eq!(voter.take_sent(MessageType::MsgRequestVoteResponse).len(), 0);
     voter.release();
@@ -558,7 +558,7 @@ fn a_node_cannot_apply_its_own_addition_from_the_log() {
     entry.set_entry_type(EntryType::EntryConfChangeV2);
     let mut append = message(MessageType::MsgAppend, 1, 2, 2);
     append.index = START.index;
-    append.log_term = START.term;
+    append.log_term = START.term.0;
     append.commit = 6;
     append.mut_entries().push(entry);
     let halt = node.try_input(node.message_input(&append)).unwrap_err();

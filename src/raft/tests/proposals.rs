@@ -90,7 +90,7 @@ impl Tester {
     }
 }
 
-fn entry_of(attempt: AttemptId, index: Index, term: Term) -> Entry {
+fn entry_of(attempt: AttemptId, index: Index, term: u64) -> Entry {
     let mut entry = entry(index, term, vec![7]);
     entry.context = attempt.encode().into();
     entry
@@ -301,7 +301,7 @@ fn a_leader_declines_what_was_forwarded_for_another_term() {
     let mut leader = Tester::leader();
     let before = leader.last_index();
     let attempt = AttemptId { node: NodeId(2), boot: 1, number: 1 };
-    let route = Route::Forwarded { attempt, term: leader.term() - 1 };
+    let route = Route::Forwarded { attempt, term: Term(leader.term() - 1) };
     leader.input(Input::Client { request_id: 9, request: put("a", 1, 10), route });
     assert_eq!((leader.answer(9), leader.last_index()), (Some(Ok(Answer::Declined)), before));
 }

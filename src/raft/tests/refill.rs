@@ -1,3 +1,5 @@
+use ratoon_model::types::Term;
+
 use super::*;
 
 /// Node 2 has acknowledged entry 9 to node 1 in term 2, and has forgotten both.
@@ -25,10 +27,10 @@ fn abstaining() -> Tester {
 }
 
 /// Entry 6 is from before the loss, and entry 7 from this term.
-fn append(node: &mut Tester, term: Term, commit: Index) {
+fn append(node: &mut Tester, term: u64, commit: Index) {
     let mut append = message(MessageType::MsgAppend, 1, 2, term);
     append.index = START.index;
-    append.log_term = START.term;
+    append.log_term = START.term.0;
     append.commit = commit;
     append.set_entries(vec![entry(6, 2, Vec::new()), entry(7, term, Vec::new())].into());
     node.deliver(append);
@@ -62,7 +64,7 @@ fn the_leader_that_counts_the_lost_acknowledgements_is_deposed() {
     hear_from_leader(&mut node);
     let answer = node.take_sent(MessageType::MsgAppendResponse).remove(0);
     assert!(answer.term > 2);
-    assert_eq!(node.log.hard_state().term, answer.term);
+    assert_eq!(node.log.hard_state().term, Term(answer.term));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 use ratoon_model::limits::{APPEND_BYTES_MAX, FORWARDED_COMMANDS_MAX, KIB, REQUEST_BYTES_MAX};
 use ratoon_model::log::{HardState, LogWrite};
 use ratoon_model::storage::LogStorage as _;
-use ratoon_model::types::{Code, EncodedResponse, NodeId};
+use ratoon_model::types::{Code, EncodedResponse, NodeId, Term};
 
 use super::{ELECTION_TICKS, Tester, boot, entry, message};
 use crate::core::Core;
@@ -189,7 +189,7 @@ fn entries_replayed_at_boot_are_applied_in_batches() {
     // raft-rs returns committed entries with every Ready, however many are being applied.
     let mut node = Tester::new(2);
     let entry = |index| wire::encode_entry(&entry(index, 1, vec![7; 1 << 20]));
-    let hard_state = HardState { term: 1, vote: 0, commit: 205 };
+    let hard_state = HardState { term: Term(1), vote: 0, commit: 205 };
     let write = LogWrite { entries: (6..=205).map(entry).collect(), hard_state: Some(hard_state) };
     node.log.write(&[write]).unwrap();
     node.holds_applies = true;

@@ -5,7 +5,7 @@ use raft::{ProgressState, Storage as _};
 use ratoon_model::limits::{BUILD_RETRY_PAUSE, OFFER_PAUSE_MAX};
 use ratoon_model::log::HardState;
 use ratoon_model::storage::memory::MemoryLog;
-use ratoon_model::types::{ClusterId, MembershipChange, NodeId};
+use ratoon_model::types::{ClusterId, MembershipChange, NodeId, Term};
 use ratoon_snapshot::SnapshotSource;
 
 use super::{LEASE, START, TICK_MS, Tester, message, offer_at, snapshot_at, ticks_in};
@@ -198,7 +198,7 @@ fn the_log_is_kept_for_the_snapshot_that_is_being_built() {
 #[test]
 fn without_an_offer_snapshots_are_temporarily_unavailable() {
     // raft-rs panics on any other error, and on a snapshot at index 0.
-    let hard_state = HardState { term: 1, vote: 0, commit: START.index };
+    let hard_state = HardState { term: Term(1), vote: 0, commit: START.index };
     let log = MemoryLog::create(START, hard_state);
     let mut view = LogView::new(std::sync::Arc::new(log), hard_state, snapshot_at(5).conf_state);
     let unavailable = Err(raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable));

@@ -139,7 +139,7 @@ fn findings_json(found: &Findings) -> Value {
         "voters": found.voters,
         "epoch": found.epoch,
         "is_replaced": found.is_replaced,
-        "term": found.term,
+        "term": found.term.0,
         "index": found.index,
         "unix_ms": found.unix_time.as_millis(),
         "commit_index": found.committed,
@@ -210,8 +210,8 @@ fn files_finding(found: &Findings) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_model::types::UnixTime;
     use ratoon_model::types::{ClusterId, NodeId};
+    use ratoon_model::types::{Term, UnixTime};
 
     use super::*;
 
@@ -224,7 +224,7 @@ mod tests {
                 voters: vec![1, 2, 3],
                 epoch: 0,
                 is_replaced: false,
-                term: 4,
+                term: Term(4),
                 index: 90,
                 unix_time: UnixTime::ZERO,
                 committed,

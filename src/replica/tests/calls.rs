@@ -2,7 +2,7 @@ use bytes::Bytes;
 use ratoon_core::FEATURES;
 use ratoon_model::proto::client_from;
 use ratoon_model::types::{
-    Code, Command, EncodedResponse, Failure, MembershipChange, NodeId, Request,
+    Code, Command, EncodedResponse, Failure, MembershipChange, NodeId, Request, Term,
 };
 use ratoon_raft::{Answer, AttemptId, CheckedClient, ClientRequest, Input, Route};
 use ratoon_replica::calls::{Call, Forwarding, decode, encode_request, encode_results, proposal};
@@ -27,7 +27,7 @@ fn forwarding() -> Forwarding {
     let valid = || proposal(FEATURES, &Request::from(Command::OPEN_SESSION));
     let malformed = ClientRequest::Propose(Bytes::from_static(b"\xff"));
     let requests = vec![(attempt(7), valid()), (attempt(8), malformed), (attempt(9), valid())];
-    Forwarding { leader: LEADER, term: 3, requests }
+    Forwarding { leader: LEADER, term: Term(3), requests }
 }
 
 /// For each request, its answer or the code of its failure.
@@ -44,7 +44,7 @@ fn commands_in_one_call_keep_their_attempts_and_succeed_or_fail_alone() {
     let Ok(Call::Commands(commands)) = decode(FEATURES, FOLLOWER, forwarding().encode()) else {
         panic!()
     };
-    let route = |number| Route::Forwarded { attempt: attempt(number), term: 3 };
+    let route = |number| Route::Forwarded { attempt: attempt(number), term: Term(3) };
     let routes: Vec<_> = commands.iter().flatten().map(|(_, route)| *route).collect();
     assert_eq!(routes, [route(7), route(9)]);
 

@@ -10,15 +10,16 @@ use ratoon_fuzz::{Target, Verdict, bounded, canonical};
 use ratoon_model::codec::{encode_install_plan, frame, local};
 use ratoon_model::log::{HardState, InstallPlan, LogEntry, LogStart};
 use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::types::Term;
 
 use crate::DataDir;
 use crate::log_records::*;
 
 #[test]
 fn records_of_the_raft_log() {
-    let entry = LogEntry { index: 7, term: 3, bytes: Bytes::from_static(b"entry") };
-    let state = HardState { term: 3, vote: 2, commit: 7 };
-    let start = LogStart { index: 1, term: 1 };
+    let entry = LogEntry { index: 7, term: Term(3), bytes: Bytes::from_static(b"entry") };
+    let state = HardState { term: Term(3), vote: 2, commit: 7 };
+    let start = LogStart { index: 1, term: Term(1) };
     let examples = vec![
         ("entry", encode_entry(&entry)),
         ("hard-state", encode_hard_state(&state)),
@@ -53,8 +54,8 @@ fn files_of_the_data_directory() {
     let directory = DataDir::open(root.path()).unwrap();
     let plan = InstallPlan {
         id: ratoon_snapshot::Digest([7; 32]),
-        start: LogStart { index: 1000, term: 3 },
-        hard_state: HardState { term: 4, vote: 2, commit: 1000 },
+        start: LogStart { index: 1000, term: Term(3) },
+        hard_state: HardState { term: Term(4), vote: 2, commit: 1000 },
         generation: 5,
     };
     let seed = |id: u64, raft: &str| {

@@ -11,7 +11,7 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{
     Action, Addresses, ClusterId, ClusterTime, CollectionName, Command, Committed, Condition,
     CreateTag, EncodedResponse, Keyring, Name, Node, NodeId, Payload, RegisteredClient, Release,
-    Request, Revision, SettingsChange, UnixTime, Write, WriteBatch,
+    Request, Revision, SettingsChange, Term, UnixTime, Write, WriteBatch,
 };
 use tempfile::TempDir;
 
@@ -73,7 +73,7 @@ impl Replica {
     fn propose(&mut self, request: &[u8]) -> EncodedResponse {
         let payload =
             Payload::Command(encode_entry(ClusterTime::from_millis(self.clock_ms), request));
-        let committed = Committed { index: self.state.applied() + 1, term: 1, payload };
+        let committed = Committed { index: self.state.applied() + 1, term: Term(1), payload };
         let mut batch = Batch::default();
         let outcome = self.state.apply(&self.db.latest(), &mut batch, &committed).unwrap();
         self.db.write(&batch).unwrap();

@@ -6,13 +6,14 @@ use std::path::Path;
 use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::log::{HardState, InstallPlan, LogStart, LogStore};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
+use ratoon_model::types::Term;
 
 use super::{entries, hard_state, options, shared};
 use crate::{DataDir, RaftLog, StateDb};
 
-const OLD_HARD: HardState = HardState { term: 3, vote: 1, commit: 4 };
-const NEW_START: LogStart = LogStart { index: 100, term: 5 };
-const NEW_HARD: HardState = HardState { term: 6, vote: 0, commit: 100 };
+const OLD_HARD: HardState = HardState { term: Term(3), vote: 1, commit: 4 };
+const NEW_START: LogStart = LogStart { index: 100, term: Term(5) };
+const NEW_HARD: HardState = HardState { term: Term(6), vote: 0, commit: 100 };
 
 fn make_state(path: &Path, content: &str) {
     let state = StateDb::create(path, &shared(), &options()).unwrap();
@@ -185,7 +186,7 @@ fn a_lost_current_file_does_not_lead_to_the_deletion_of_the_only_state() {
 fn a_plan_older_than_the_log_is_refused() {
     let root = tempfile::tempdir().unwrap();
     let mut plan = prepared(root.path());
-    plan.hard_state.term = 2;
+    plan.hard_state.term = Term(2);
     install_until(root.path(), &plan, 1);
     let directory = DataDir::open(root.path()).unwrap();
     let log = open_log(&directory);

@@ -9,13 +9,14 @@ use ratoon_model::limits::ENTRY_BYTES_MAX;
 use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
 use ratoon_model::storage::memory::MemoryLog;
 use ratoon_model::storage::{LogStorage, StorageError};
+use ratoon_model::types::Term;
 use tempfile::TempDir;
 
 use super::{entries, hard_state, kill, options, shared};
 use crate::RaftLog;
 use crate::log_records::entry_key;
 
-const START: LogStart = LogStart { index: 10, term: 2 };
+const START: LogStart = LogStart { index: 10, term: Term(2) };
 
 /// A log that can crash, so that the same steps run on both implementations.
 trait CrashingLog {
@@ -115,7 +116,7 @@ impl Model {
     fn append(&mut self, count: u64, back: u64, bytes: usize, commit: Option<u64>) -> LogWrite {
         let from =
             (self.last() + 1 - back.min(self.entries.len() as u64)).max(self.hard_state.commit + 1);
-        let term = self.hard_state.term + 1;
+        let term = self.hard_state.term.0 + 1;
         let mut write = entries(from, from + count - 1, term, bytes);
         if count > 0 {
             self.entries.truncate((from - self.start.index - 1) as usize);
@@ -174,8 +175,8 @@ fn run(log: &mut impl CrashingLog, steps: &[Step]) {
             }
             Step::Reset(ahead) => {
                 let index = model.hard_state.commit + ahead;
-                let term = model.hard_state.term + 1;
-                model.start = LogStart { index, term };
+                let term = model.hard_state.term.0 + 1;
+                model.start = LogStart { index, term: Term(term) };
                 model.hard_state = hard_state(term, 0, index);
                 model.entries.clear();
                 log.log().reset_to(model.start, model.hard_state).unwrap();
@@ -246,7 +247,7 @@ fn log_bytes_decrease_as_soon_as_entries_are_dropped() {
     disk.crash();
     let reopened = disk.log.bytes();
     assert!((400_000..700_000).contains(&reopened), "{reopened}");
-    disk.log.reset_to(LogStart { index: 1000, term: 2 }, hard_state(2, 0, 1000)).unwrap();
+    disk.log.reset_to(LogStart { index: 1000, term: Term(2) }, hard_state(2, 0, 1000)).unwrap();
     assert_eq!(disk.log.bytes(), 0);
 }
 
@@ -294,7 +295,7 @@ fn a_compaction_records_the_commit_index() {
         // that.
         log.log().compact_to(14).unwrap();
         assert_eq!(log.crash(), hard_state(2, 1, 14));
-        assert_eq!(log.log().start(), LogStart { index: 14, term: 2 });
+        assert_eq!(log.log().start(), LogStart { index: 14, term: Term(2) });
         assert_eq!(log.log().last_index(), 15);
     }
     check(&mut Disk::new());
@@ -324,7 +325,7 @@ fn after_a_failed_write_all_further_writes_fail() {
     assert!(disk.log.write(&[entries(12, 12, 2, 1)]).is_err());
     assert!(disk.log.compact_to(10).is_err());
     assert_eq!(reader.last_index(), 11);
-    assert_eq!(reader.term(11).unwrap(), Some(2));
+    assert_eq!(reader.term(11).unwrap(), Some(Term(2)));
 }
 
 #[test]

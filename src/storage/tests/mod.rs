@@ -13,8 +13,8 @@ mod wal;
 use std::fs;
 use std::path::Path;
 
-use bytes::Bytes;
 use ratoon_model::log::{HardState, LogEntry, LogWrite};
+use ratoon_model::types::Term;
 use rocksdb::DB;
 use slog::{Discard, Logger, o};
 
@@ -50,7 +50,11 @@ pub fn copy_directory(from: &Path, to: &Path) {
 /// Entries `from ..= to` of one term, each `bytes` long.
 pub fn entries(from: u64, to: u64, term: u64, bytes: usize) -> LogWrite {
     let entries = (from..=to)
-        .map(|index| LogEntry { index, term, bytes: Bytes::from(filler(index ^ term, bytes)) })
+        .map(|index| LogEntry {
+            index,
+            term: Term(term),
+            bytes: filler(index ^ term, bytes).into(),
+        })
         .collect();
     LogWrite { entries, hard_state: None }
 }
@@ -69,5 +73,5 @@ pub fn filler(seed: u64, bytes: usize) -> Vec<u8> {
 }
 
 pub fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
-    HardState { term, vote, commit }
+    HardState { term: Term(term), vote, commit }
 }

@@ -12,8 +12,8 @@ use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::types::{
     Action, Addresses, CloneCollection, ClusterId, ClusterTime, CollectionName, Command, Committed,
     Condition, DeleteRange, Dependants, HistoryOptions, HistoryPage, Keyring, Node, NodeId,
-    Payload, Purge, RegisteredClient, Release, Request, Revision, SettingsChange, UnixTime, Write,
-    WriteBatch,
+    Payload, Purge, RegisteredClient, Release, Request, Revision, SettingsChange, Term, UnixTime,
+    Write, WriteBatch,
 };
 
 use super::state::{CrashingState, Disk};
@@ -98,7 +98,7 @@ fn apply_commands(store: &impl StateStorage) {
         let request = encode_request(&Request::from(command));
         let entry = encode_entry(ClusterTime::from_millis(FOUNDED_MS + number as u64), &request);
         let index = state.applied() + 1;
-        let committed = Committed { index, term: 2, payload: Payload::Command(entry) };
+        let committed = Committed { index, term: Term(2), payload: Payload::Command(entry) };
         let mut batch = Batch::default();
         let outcome = state.apply(&store.latest(), &mut batch, &committed).unwrap();
         outcome.reply.unwrap();

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use ratoon_model::log::{LogStart, LogStore};
 use ratoon_model::storage::{LogStorage, StorageError};
+use ratoon_model::types::Term;
 use rocksdb::DB;
 use tempfile::TempDir;
 
@@ -26,7 +27,7 @@ impl Killed {
     fn after(sizes: &[usize]) -> Self {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("running");
-        let start = LogStart { index: 0, term: 0 };
+        let start = LogStart { index: 0, term: Term(0) };
         let log = RaftLog::create(&path, &shared(), &options(), start, hard_state(1, 0, 0));
         let log = log.unwrap();
         let mut ends = Vec::new();
@@ -277,7 +278,7 @@ fn a_missing_wal_is_detected() {
 fn wal_files_stay_bounded_and_every_one_of_them_is_checked() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("raft");
-    let start = LogStart { index: 0, term: 0 };
+    let start = LogStart { index: 0, term: Term(0) };
     let log = RaftLog::create(&path, &shared(), &options(), start, hard_state(1, 0, 0)).unwrap();
     let mut most = 0;
     for index in 1..=400 {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::log::{HardState, LogEntry, LogStart, LogWrite};
 use ratoon_model::storage::LogStorage;
+use ratoon_model::types::Term;
 
 use super::*;
 use crate::RaftLog;
@@ -14,11 +15,11 @@ use crate::tests::{options, shared};
 fn wal(sizes: &[usize]) -> Vec<u8> {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("raft");
-    let start = LogStart { index: 0, term: 0 };
-    let hard_state = HardState { term: 1, vote: 0, commit: 0 };
+    let start = LogStart { index: 0, term: Term(0) };
+    let hard_state = HardState { term: Term(1), vote: 0, commit: 0 };
     let log = RaftLog::create(&path, &shared(), &options(), start, hard_state).unwrap();
     for (index, size) in (1..).zip(sizes) {
-        let entry = LogEntry { index, term: 1, bytes: Bytes::from(vec![b'x'; *size]) };
+        let entry = LogEntry { index, term: Term(1), bytes: Bytes::from(vec![b'x'; *size]) };
         log.write(&[LogWrite { entries: vec![entry], hard_state: None }]).unwrap();
     }
     fs::read(wal_files(&path).unwrap().pop().unwrap()).unwrap()

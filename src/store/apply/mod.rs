@@ -16,7 +16,7 @@ use ratoon_model::kv::{Batch, View};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
 use ratoon_model::types::{
     Code, Command, Committed, ConfState, EncodedResponse, Failure, Index, Payload, Purged,
-    Register, TEST_LEVEL,
+    Register, TEST_LEVEL, Term,
 };
 
 use super::collections::disposal;
@@ -243,7 +243,7 @@ pub fn to_committed(entry: LoggedEntry, state: &State) -> Committed {
     } else {
         Payload::Command(entry.data)
     };
-    Committed { index: entry.index, term: entry.term, payload }
+    Committed { index: entry.index, term: Term(entry.term), payload }
 }
 
 /// The membership after an entry. A replay runs without Raft, which would normally compute

@@ -17,7 +17,7 @@ use crate::tables::{APPLIED, CLIENTS, CLUSTER, CONF_STATE, COUNTERS, NAMESPACES,
 
 pub use ratoon_model::types::DEFAULT_NAMESPACE;
 const GENESIS_INDEX: Index = 1;
-const GENESIS_TERM: Term = 1;
+const GENESIS_TERM: Term = Term(1);
 
 /// Parameters of a new cluster.
 #[derive(Clone, PartialEq, Debug)]

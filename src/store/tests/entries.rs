@@ -16,7 +16,7 @@ use ratoon_testkit::*;
 #[test]
 fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
     let replica = Replica::new();
-    assert_eq!((replica.state.applied(), replica.state.applied_term()), (1, 1));
+    assert_eq!((replica.state.applied(), replica.state.applied_term()), (1, Term(1)));
     assert_eq!(replica.state.conf_state(), &members(&[1], &[]));
     assert_eq!(replica.state.cluster(), ClusterId([7; 16]));
     assert_eq!(replica.state.time(), CommitTime::new(UnixTime::from_millis(FOUNDED_MS)));
@@ -27,7 +27,7 @@ fn a_new_cluster_has_one_voter_and_one_namespace_at_index_1() {
     assert_eq!(replica.state.register().keyring.last_node, 1);
     let row = replica.view().get(Family::Meta, Applied::KEY).unwrap().unwrap();
     let Applied { index, term, .. } = stored::decode(&row).unwrap();
-    assert_eq!((index, term), (1, 1));
+    assert_eq!((index, term), (1, Term(1)));
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn an_empty_store_has_no_state() {
 fn an_entry_out_of_order_halts_the_node() {
     let mut replica = Replica::new();
     for (index, term) in [(1, 1), (3, 1), (2, 0)] {
-        let committed = Committed { index, term, payload: Payload::Empty };
+        let committed = Committed { index, term: Term(term), payload: Payload::Empty };
         let result = replica.state.apply(&replica.view(), &mut replica.batch, &committed);
         assert!(matches!(result, Err(StateError::OutOfOrder { .. })), "{index} {term}");
         assert!(replica.batch.is_empty());
@@ -57,7 +57,7 @@ fn every_kind_of_entry_moves_the_applied_index() {
     let conf_state = members(&[1], &[]);
     replica.apply(Payload::ConfChange { context: Bytes::new(), conf_state }).unwrap();
     assert_eq!(read::applied(&replica.view()).unwrap(), 4);
-    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().applied_term(), 2);
+    assert_eq!(State::load(&replica.view(), FEATURES).unwrap().applied_term(), Term(2));
 }
 
 #[test]

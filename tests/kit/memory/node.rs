@@ -288,7 +288,7 @@ impl MemoryHost {
         let manifest = Manifest {
             cluster: manifest::cluster_id(state.cluster()),
             index: state.applied(),
-            term: state.applied_term(),
+            term: state.applied_term().0,
             metadata: manifest::metadata(state.conf_state()),
             chunk_bytes: CHUNK_BYTES_MIN,
             parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],

@@ -9,6 +9,7 @@ use ratoon_history::random::Random;
 use ratoon_model::kv::{Batch, Family};
 use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
 use ratoon_model::storage::{LogStorage, StateStorage};
+use ratoon_model::types::Term;
 use ratoon_storage::{Options, RaftLog, Shared, StateDb};
 use slog::{Discard, Logger, o};
 
@@ -65,7 +66,7 @@ fn write_until_killed(directory: &Path) {
     }
     let mut checkpoints = 0;
     for index in log.last_index() + 1.. {
-        let hard_state = HardState { term: 1, vote: 1, commit: index - 1 };
+        let hard_state = HardState { term: Term(1), vote: 1, commit: index - 1 };
         log.write(&[LogWrite { entries: vec![entry(index)], hard_state: Some(hard_state) }])
             .unwrap();
         println!("log {index}");
@@ -96,7 +97,7 @@ fn open(directory: &Path) -> (RaftLog, StateDb) {
     let log_path = directory.join("raft");
     let state_path = directory.join("state");
     if !state_path.exists() || !log_path.exists() {
-        let start = LogStart { index: 0, term: 0 };
+        let start = LogStart { index: 0, term: Term(0) };
         if state_path.exists() {
             std::fs::remove_dir_all(&state_path).unwrap();
         }
@@ -136,7 +137,7 @@ fn state_last(state: &StateDb) -> u64 {
 }
 
 fn entry(index: u64) -> LogEntry {
-    LogEntry { index, term: 1, bytes: Bytes::from(pattern(index, 2_000)) }
+    LogEntry { index, term: Term(1), bytes: Bytes::from(pattern(index, 2_000)) }
 }
 
 fn key(index: u64) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
-use ratoon_model::types::{ClusterTime, LayerId, UnixTime};
+use ratoon_model::types::{ClusterTime, LayerId, Term, UnixTime};
 use ratoon_store::RequestError;
 use ratoon_store::stored::*;
 
@@ -47,7 +47,7 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
     let deadline = RunningTime { ms: 6, assumed_ahead_ms: -7 };
     let applied = Applied {
         index: 300,
-        term: 2,
+        term: Term(2),
         chain: 7,
         time: CommitTime::new(UnixTime::from_millis(1_700_000_000_000)),
         clock: ClockSteps {

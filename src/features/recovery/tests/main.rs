@@ -36,11 +36,11 @@ impl Disk {
         let db = MemoryState::from_checkpoint(&cluster.nodes[0].db.checkpoint().unwrap());
         let index = read::applied(&*db.view()).unwrap();
         let term = 1;
-        let hard_state = HardState { term, vote: 0, commit: index };
-        let storage = MemoryStorage::create(LogStart { index, term }, hard_state);
+        let hard_state = HardState { term: Term(term), vote: 0, commit: index };
+        let storage = MemoryStorage::create(LogStart { index, term: Term(term) }, hard_state);
         let entry = |(command, index): (&Command, Index)| {
             let request = encode_request(&Request::from(command.clone()));
-            normal_entry(index, term, &encode_entry(cluster.host().now().monotonic, &request))
+            normal_entry(index, Term(term), &encode_entry(cluster.host().now().monotonic, &request))
         };
         let entries = tail.iter().zip(index + 1..).map(entry).collect();
         storage.log().write(&[LogWrite { entries, hard_state: None }]).unwrap();
