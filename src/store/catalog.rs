@@ -82,7 +82,7 @@ pub fn count_collections(
 /// collection, or the index at which a namespace was created.
 pub fn scope_id(view: &dyn View, scope: &Scope) -> Result<u64, RequestError> {
     Ok(match scope.collection() {
-        Some(name) => collection(view, &name)?.collection_id,
+        Some(name) => collection(view, &name)?.collection_id.0,
         None => require_namespace(view, &scope.namespace)?.created_index,
     })
 }
@@ -95,7 +95,7 @@ pub fn placement(view: &dyn View, id: CollectionId) -> Result<Option<Placement>,
 
 /// The first layer of a collection has the number of the collection.
 pub fn first_layer(id: CollectionId) -> LayerId {
-    LayerId(id)
+    LayerId(id.0)
 }
 
 pub fn layer(view: &dyn View, id: LayerId) -> Result<Layer, StateError> {

@@ -26,7 +26,9 @@ use ratoon_model::kv::{Batch, Family, KeyWrites, View};
 use ratoon_model::proto::v1::ChunkList;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
-use ratoon_model::types::{Command, Committed, Name, NamespacePattern, Payload, Request};
+use ratoon_model::types::{
+    CollectionId, Command, Committed, Name, NamespacePattern, Payload, Request,
+};
 
 /// The number of entries between two comparisons. An accounting error persists, so infrequent
 /// comparisons suffice.
@@ -214,7 +216,7 @@ impl Count<'_> {
                 if tag == TAG && name.starts_with(b"tmp-") {
                     return Ok(());
                 }
-                let namespace = self.namespace_of(u64::from_be_bytes(*id))?;
+                let namespace = self.namespace_of(CollectionId(u64::from_be_bytes(*id)))?;
                 let namespace = namespace.context("metadata has outlasted its collection")?;
                 self.add(&namespace, (1 + key.len() + row.len() + METADATA_OVERHEAD_BYTES) as u64)
             })?;
@@ -266,8 +268,8 @@ impl Count<'_> {
         Ok(())
     }
 
-    fn namespace_of(&self, collection_id: u64) -> Result<Option<String>> {
-        let id = collection_id.to_be_bytes();
+    fn namespace_of(&self, collection_id: CollectionId) -> Result<Option<String>> {
+        let id = collection_id.0.to_be_bytes();
         let descriptors = [&[DESCRIPTOR], &id[..]].concat();
         let mut cursor = self.view.cursor(Family::Meta);
         cursor.seek(&descriptors);

@@ -9,9 +9,6 @@ use data_encoding::HEXLOWER;
 /// entry that wrote it.
 pub type Index = u64;
 
-/// Identifies a collection, regardless of its name; never reused.
-pub type CollectionId = u64;
-
 /// A Raft peer. Never reused: a wiped machine joins as a new node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct NodeId(pub u64);

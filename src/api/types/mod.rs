@@ -36,7 +36,7 @@ pub use condition_code::{ConditionCode, Severity};
 pub use escape::{escape, printable, unescape};
 pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Permission};
-pub use id::{ClusterId, CollectionId, Digest, Index, NodeId, SnapshotId, TokenId};
+pub use id::{ClusterId, Digest, Index, NodeId, SnapshotId, TokenId};
 pub use lock::{LockName, LockTtl};
 pub use name::{CollectionName, DEFAULT_NAMESPACE, Name};
 pub use pattern::NamespacePattern;

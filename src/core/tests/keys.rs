@@ -7,7 +7,9 @@ use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
 use ratoon_core::FEATURES;
-use ratoon_model::types::{ClusterTime, CollectionName, LayerId, Name, NodeId, Scope};
+use ratoon_model::types::{
+    ClusterTime, CollectionId, CollectionName, LayerId, Name, NodeId, Scope,
+};
 use ratoon_store::key::{
     Expiring, Key, RetainedBy, UserKey, after_prefix, change_row, keys_with_prefix, record_row,
     version_row, versions_of,
@@ -25,6 +27,10 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0..3_u64, any::<u64>(), Just(u64::MAX)]
 }
 
+fn collection_id() -> impl Strategy<Value = CollectionId> {
+    number().prop_map(CollectionId)
+}
+
 fn collection_name() -> impl Strategy<Value = CollectionName> {
     ("[a-z0-9][a-z0-9._-]{0,3}", "[a-z0-9][a-z0-9._-]{0,3}")
         .prop_map(|(namespace, name)| CollectionName::parse(&namespace, &name).unwrap())
@@ -34,18 +40,18 @@ fn owner() -> impl Strategy<Value = RetainedBy> {
     prop_oneof![
         number().prop_map(LayerId).prop_map(RetainedBy::Layer),
         number().prop_map(RetainedBy::Log),
-        number().prop_map(RetainedBy::MergeBase),
-        (number(), collection_name())
+        collection_id().prop_map(RetainedBy::MergeBase),
+        (collection_id(), collection_name())
             .prop_map(|(collection_id, name)| RetainedBy::Tag { collection_id, name: name.name }),
     ]
 }
 
 fn expiring() -> impl Strategy<Value = Expiring> {
     prop_oneof![
-        number().prop_map(Expiring::Collection),
+        collection_id().prop_map(Expiring::Collection),
         collection_name().prop_map(|name| Expiring::Namespace(name.name)),
-        (number(), number()).prop_map(|(id, index)| Expiring::Undo(id, index)),
-        (number(), collection_name()).prop_map(|(id, name)| Expiring::Tag(id, name.name)),
+        (collection_id(), number()).prop_map(|(id, index)| Expiring::Undo(id, index)),
+        (collection_id(), collection_name()).prop_map(|(id, name)| Expiring::Tag(id, name.name)),
         tricky_bytes()
             .prop_map(Expiring::Row)
             .prop_filter("has a tag", |it| *it != Expiring::Row(Bytes::new())),
@@ -128,7 +134,7 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let key = Bytes::from_static(b"a\x00b");
     let tag = Name::parse("tag", "t").unwrap();
     let retention = |owner| RETENTIONS.encode_key(&(LayerId(1), 2, owner));
-    let by_tag = RetainedBy::Tag { collection_id: 2, name: tag.clone() };
+    let by_tag = RetainedBy::Tag { collection_id: CollectionId(2), name: tag.clone() };
     vec![
         ("applied", APPLIED.encode_key(&()), "01"),
         ("conf-state", CONF_STATE.encode_key(&()), "02"),
@@ -138,13 +144,13 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("collection", COLLECTIONS.encode_key(&collection), "1170726f64007573657273"),
         (
             "descriptor",
-            DESCRIPTORS.encode_key(&(2, Reverse(1))),
+            DESCRIPTORS.encode_key(&(CollectionId(2), Reverse(1))),
             "120000000000000002fffffffffffffffe",
         ),
         ("layer", LAYERS.encode_key(&LayerId(2)), "130000000000000002"),
         (
             "dropped",
-            DROPPED.encode_key(&(collection, 2)),
+            DROPPED.encode_key(&(collection, CollectionId(2))),
             "1470726f64007573657273000000000000000002",
         ),
         (
@@ -157,7 +163,7 @@ pub fn examples() -> Vec<(&'static str, Vec<u8>, &'static str)> {
             retention(by_tag),
             "150000000000000001000000000000000202000000000000000274",
         ),
-        ("tag", TAGS.encode_key(&(2, tag)), "16000000000000000274"),
+        ("tag", TAGS.encode_key(&(CollectionId(2), tag)), "16000000000000000274"),
         ("node", NODES.encode_key(&NodeId(3)), "200000000000000003"),
         ("removed-node", REMOVED_NODES.encode_key(&NodeId(3)), "210000000000000003"),
         ("pin", PINS.encode_key(&NodeId(3)), "220000000000000003"),

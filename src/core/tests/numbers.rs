@@ -142,8 +142,9 @@ impl Walk<'_> {
     fn page_cursors(&mut self) {
         let view = self.view;
         let scope = &self.scope.clone();
-        let page = |collection_id, position, key: &[u8]| {
-            PageCursor { collection_id, position, key: key.to_vec().into() }.encode()
+        let page = |id, position, key: &[u8]| {
+            PageCursor { collection_id: CollectionId(id), position, key: key.to_vec().into() }
+                .encode()
         };
         let now = read::applied(view).unwrap();
         let id_of = |name| describe::describe(view, &collection(name)).unwrap().collection_id;

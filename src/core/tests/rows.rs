@@ -8,7 +8,9 @@ use ratoon_access::tables::Invitation;
 use ratoon_branches::tables::MergeBase;
 use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
-use ratoon_model::types::{ClusterTime, Code, EncodedResponse, Failure, LayerId, Term, UnixTime};
+use ratoon_model::types::{
+    ClusterTime, Code, CollectionId, EncodedResponse, Failure, LayerId, Term, UnixTime,
+};
 use ratoon_quotas::tables::{Account, PrefixLengths};
 use ratoon_store::stored::*;
 use ratoon_watches::tables::{MirrorReport, Slot};
@@ -188,7 +190,7 @@ fn the_encoding_of_collection_rows_is_stable() {
     golden(&Deadline(RunningTime { ms: 6, assumed_ahead_ms: 0 }), "010600", &mut Vec::new());
     golden(
         &CollectionEntry {
-            collection_id: 12,
+            collection_id: CollectionId(12),
             layer: LayerId(13),
             watermark: None,
             staged: Some(14),
@@ -212,7 +214,7 @@ fn the_encoding_of_collection_rows_is_stable() {
             created: Commit { index: 10, time: CommitTime::new(UnixTime::from_millis(3)) },
             dropped: false,
             origin: Some(Origin {
-                collection_id: 4,
+                collection_id: CollectionId(4),
                 at: Commit { index: 11, time: CommitTime::new(UnixTime::from_millis(2)) },
             }),
         },
@@ -225,7 +227,7 @@ fn the_encoding_of_collection_rows_is_stable() {
 fn the_encoding_of_layer_rows_is_stable() {
     golden(
         &Layer {
-            collection_id: 12,
+            collection_id: CollectionId(12),
             below: vec![LayerRef {
                 layer: LayerId(5),
                 max_version: 11,
@@ -324,7 +326,7 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
     );
     let slot = Slot {
         scope: "n".into(),
-        collection_id: 1,
+        collection_id: CollectionId(1),
         index: 2,
         bytes_max: 3,
         lost_to: 4,
@@ -344,7 +346,7 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
 fn the_encoding_of_retention_and_record_rows_is_stable() {
     golden(
         &MergeBase {
-            source_id: 1,
+            source_id: CollectionId(1),
             layer: LayerId(2),
             at: Commit { index: 3, time: CommitTime::new(UnixTime::from_millis(4)) },
             since: 5,

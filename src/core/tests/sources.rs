@@ -72,7 +72,7 @@ impl Clones {
         let scope = &Scope::from(name);
         let then = &Revision::Index(self.index);
         let scan = |options| format!("{:?}", read::scan(view, name, &options));
-        let collection_id = read::scope_id(view, scope).unwrap();
+        let collection_id = CollectionId(read::scope_id(view, scope).unwrap());
         let cursor = PageCursor { collection_id, position: self.index, key: "a".into() }.encode();
         let diff = DiffOptions {
             against: Against::Other(scope.clone(), then.clone()),
@@ -125,7 +125,7 @@ impl Clones {
             scope: scope.to_string(),
             revision: (&Revision::Index(self.index)).into(),
             from_index: self.index,
-            wanted: vec![WantedRange { collection_id, ..Default::default() }],
+            wanted: vec![WantedRange { collection_id: collection_id.0, ..Default::default() }],
             page_bytes: 1 << 20,
             total_bytes: 1 << 20,
             ..Default::default()

@@ -30,7 +30,7 @@ pub const BRANCH_BASES: Table<Name, BranchBase> = Table::of_messages(0x5c, Fate:
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct MergeBase {
     /// The collection that the clone is merged into.
-    pub source_id: u64,
+    pub source_id: CollectionId,
     /// The layer of the side whose changes were merged: a layer of the clone after a merge, and a
     /// layer of the source after an update.
     pub layer: LayerId,

@@ -100,7 +100,7 @@ pub fn usage_within(
     let describe = |(used, parts): (UsedBytes, Vec<&Part>)| {
         Ok(v1::CollectionUsage {
             collection: Some((&parts[0].name).into()),
-            collection_id: parts[0].layer.collection_id,
+            collection_id: parts[0].layer.collection_id.0,
             is_dropped: parts[0].is_dropped,
             is_incoming: parts[0].is_incoming,
             used: Some(used),
@@ -277,7 +277,7 @@ fn holders(
     let Part { name, layer, .. } = parts[parts.len() - 1];
     let slots = slots.iter().filter(|(slot_name, slot)| {
         slot_name.namespace == name.namespace
-            && [0, layer.collection_id].contains(&slot.collection_id)
+            && [CollectionId(0), layer.collection_id].contains(&slot.collection_id)
     });
     holders.extend(slots.map(|(slot_name, _)| format!("watch {}", slot_name.name)));
     holders.dedup();

@@ -79,8 +79,8 @@ impl ChangeReaders for Slots {
 
 /// Whether a slot or a lag guard with this collection id covers a collection. The id 0 stands
 /// for a whole namespace.
-fn covers(scope_id: u64, collection_id: CollectionId) -> bool {
-    scope_id == 0 || scope_id == collection_id
+fn covers(scope_id: CollectionId, collection_id: CollectionId) -> bool {
+    scope_id == CollectionId(0) || scope_id == collection_id
 }
 
 fn is_idle(slot: &Slot, now: CommitTime) -> bool {
@@ -170,8 +170,8 @@ impl MirrorReport {
 }
 
 pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, RequestError> {
-    let collection_id = catalog::scope_id(tx, &set.scope)?;
-    let collection_id = if set.scope.name.is_some() { collection_id } else { 0 };
+    let scope_id = catalog::scope_id(tx, &set.scope)?;
+    let collection_id = CollectionId(if set.scope.name.is_some() { scope_id } else { 0 });
     if set.index > tx.index() {
         let message = format!("the log has not reached index {}", set.index);
         return Err(Failure::new(Code::InvalidArgument, message).into());
@@ -230,7 +230,7 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
 
 fn new_slot(
     tx: &mut Transaction<'_>,
-    collection_id: u64,
+    collection_id: CollectionId,
     set: &SetSlot,
 ) -> Result<Slot, RequestError> {
     let now = tx.time();

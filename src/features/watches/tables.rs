@@ -1,7 +1,7 @@
 //! The table of named watches.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, CollectionName, CommitTime, Risk};
+use ratoon_model::types::{ClusterTime, CollectionId, CollectionName, CommitTime, Risk};
 use ratoon_store::table::{AnyTable, Fate, Table};
 
 pub const ALL: &[&dyn AnyTable] = &[&SLOTS];
@@ -16,7 +16,7 @@ pub struct Slot {
     /// The collection or namespace that the slot covers, in human-readable form.
     pub scope: String,
     /// The collection that the slot covers; 0: all collections of the namespace.
-    pub collection_id: u64,
+    pub collection_id: CollectionId,
     pub index: u64,
     pub bytes_max: u64,
     /// Changes up to this index were deleted in spite of the slot.

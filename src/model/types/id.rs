@@ -4,6 +4,10 @@ use std::fmt;
 
 use bincode::{Decode, Encode};
 
+/// Identifies a collection, regardless of its name; never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
+pub struct CollectionId(pub u64);
+
 /// Identifies a layer, in which a collection stores its records; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
 pub struct LayerId(pub u64);
@@ -28,5 +32,6 @@ macro_rules! show_as_number {
     };
 }
 
+show_as_number!(CollectionId: Display, Debug);
 show_as_number!(LayerId: Display, Debug);
 show_as_number!(Term: Display, Debug);

@@ -27,7 +27,7 @@ pub use command::{
     ScrubCommand,
 };
 pub use guests::{GuestPermissions, Invitations};
-pub use id::{LayerId, Term};
+pub use id::{CollectionId, LayerId, Term};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use lost_time::{LostTime, Risk};
 pub use nodes::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};

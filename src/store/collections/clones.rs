@@ -72,7 +72,7 @@ pub fn clone_collection(
     let created_at = tx.time().unix;
     Ok(v1::CreateCloneResponse {
         index: tx.index(),
-        collection_id,
+        collection_id: collection_id.0,
         created_unix_ms: created_at.as_millis(),
         ..Default::default()
     })
@@ -260,7 +260,7 @@ fn create_over(
         return Err(Failure::new(Code::DepthExceeded, message).into());
     }
 
-    let id = new_id(tx)?;
+    let id = CollectionId(new_id(tx)?);
     let layer_id = catalog::first_layer(id);
     for layer in &below {
         retain(tx, layer.layer, layer.max_version, RetainedBy::Layer(layer_id), &source.name)?;

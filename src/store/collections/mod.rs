@@ -104,13 +104,13 @@ pub fn create_collection(
     protection::require_unprotected(tx, &name.namespace)?;
     require_capacity(tx, 1)?;
     require_room_in(tx, &name.namespace)?;
-    let id = new_id(tx)?;
+    let id = CollectionId(new_id(tx)?);
     let layer = new_layer(tx, id, settings);
     put_collection(tx, name, id, &layer, None)?;
     hooks::check(tx, Proposal::KeepName(&name.into()))?;
     Ok(v1::Collection {
         name: Some(name.into()),
-        collection_id: id,
+        collection_id: id.0,
         created_index: tx.index(),
         created_unix_ms: tx.time().unix.as_millis(),
         ..Default::default()
@@ -445,7 +445,7 @@ pub fn put_event(
     if EVENTS.get(&tx.rows, &key)?.is_none() {
         counters.events += 1;
     }
-    let oldest = (counters.events_trimmed_to, 0);
+    let oldest = (counters.events_trimmed_to, CollectionId(0));
     if counters.events > EVENTS_MAX
         && let Some(((index, collection_id), _)) =
             EVENTS.scan().starting_at(&oldest).first(&tx.rows)?

@@ -11,8 +11,10 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use ratoon_model::kv::Family;
 use ratoon_model::pack::PackId;
-use ratoon_model::types::{ClusterTime, LayerId};
-use ratoon_model::types::{CollectionName, Name, NamespacePattern, NodeId, Scope, TokenId};
+use ratoon_model::types::{
+    ClusterTime, CollectionId, CollectionName, LayerId, Name, NamespacePattern, NodeId, Scope,
+    TokenId,
+};
 
 use super::error::StateError;
 
@@ -109,6 +111,16 @@ impl Key for Reverse<u64> {
 
     fn read(bytes: &mut &[u8]) -> Option<Self> {
         u64::read(bytes).map(|inverted| Reverse(!inverted))
+    }
+}
+
+impl Key for CollectionId {
+    fn write(&self, bytes: &mut Vec<u8>) {
+        self.0.write(bytes);
+    }
+
+    fn read(bytes: &mut &[u8]) -> Option<CollectionId> {
+        Key::read(bytes).map(CollectionId)
     }
 }
 

@@ -80,7 +80,7 @@ pub fn recount<'a>(
     let mut budget = RECOUNT_BUDGET;
     let Applied { index, time, .. } = APPLIED.read(view)?;
     for collection in collections {
-        let id = catalog::newest_descriptor(view, collection.collection_id)?.layer;
+        let id = catalog::newest_descriptor(view, CollectionId(collection.collection_id))?.layer;
         let own = catalog::layer(view, id)?;
         let mut stored = vec![own.stored];
         for below in &own.below {
@@ -140,13 +140,13 @@ pub fn details(
     name: &CollectionName,
 ) -> Result<v1::DescribeCollectionResponse, RequestError> {
     let collection = with_charge(view, describe(view, name)?)?;
-    let id = collection.collection_id;
+    let id = CollectionId(collection.collection_id);
     let mut lineage = Vec::new();
     let mut next = collection.origin.clone();
     while lineage.len() < LINEAGE_LISTED_MAX
         && let Some(source) = next
     {
-        let first = catalog::oldest_descriptor(view, source.collection_id)?;
+        let first = catalog::oldest_descriptor(view, CollectionId(source.collection_id))?;
         next =
             first.and_then(|(_, first)| first.origin).map(|from| origin(view, from)).transpose()?;
         lineage.push(source);
@@ -239,7 +239,7 @@ fn collection(
     let copies = layer.is_copying().then_some(&layer.copies);
     Ok(v1::Collection {
         name: Some(name.into()),
-        collection_id,
+        collection_id: collection_id.0,
         created_index: descriptor.created.index,
         created_unix_ms: descriptor.created.time.unix.as_millis(),
         records,
@@ -260,7 +260,7 @@ fn collection(
 
 /// Adds the quota charge to the description of a collection.
 fn with_charge(view: &dyn View, collection: v1::Collection) -> Result<v1::Collection, StateError> {
-    let charged_bytes = Some(collection_bytes(view, collection.collection_id)?);
+    let charged_bytes = Some(collection_bytes(view, CollectionId(collection.collection_id))?);
     Ok(v1::Collection { charged_bytes, ..collection })
 }
 
@@ -268,7 +268,8 @@ fn with_charge(view: &dyn View, collection: v1::Collection) -> Result<v1::Collec
 fn origin(view: &dyn View, origin: Origin) -> Result<v1::Origin, StateError> {
     let Origin { collection_id, at } = origin;
     let name = current_name(view, collection_id)?.as_ref().map(Into::into);
-    Ok(v1::Origin { name, collection_id, index: at.index, unix_ms: at.time.unix.as_millis() })
+    let unix_ms = at.time.unix.as_millis();
+    Ok(v1::Origin { name, collection_id: collection_id.0, index: at.index, unix_ms })
 }
 
 impl From<Settings> for SettingsChange {

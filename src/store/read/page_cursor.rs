@@ -22,8 +22,8 @@ impl PageCursor {
     pub const HEADER_BYTES: usize = 17;
 
     pub fn encode(&self) -> Bytes {
-        let PageCursor { collection_id, position, key } = self;
-        [&[FORMAT][..], &collection_id.to_be_bytes(), &position.to_be_bytes(), key].concat().into()
+        let PageCursor { collection_id: CollectionId(id), position, key } = self;
+        [&[FORMAT][..], &id.to_be_bytes(), &position.to_be_bytes(), key].concat().into()
     }
 
     /// Decodes a cursor. Fails if it belongs to another collection.
@@ -46,7 +46,7 @@ impl PageCursor {
         if position == 0 || key.len() > KEY_BYTES_MAX {
             return Err(invalid("is malformed"));
         }
-        Ok(PageCursor { collection_id, position, key })
+        Ok(PageCursor { collection_id: CollectionId(collection_id), position, key })
     }
 }
 

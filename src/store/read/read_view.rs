@@ -219,7 +219,7 @@ pub fn index_of(
             }
         },
         (Revision::Tag(tag), Some(name)) => {
-            Ok(tag_row(view, &name, catalog::scope_id(view, scope)?, tag)?.at.index)
+            Ok(tag_row(view, &name, CollectionId(catalog::scope_id(view, scope)?), tag)?.at.index)
         }
         (Revision::Tag(tag), None) => {
             let found = namespace_tags(view, &scope.namespace, tag)?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, LayerId, RunningTime, UnixTime};
+use ratoon_model::types::{ClusterTime, CollectionId, LayerId, RunningTime, UnixTime};
 
 use super::{Commit, CommitTime, LayerRef};
 
@@ -38,7 +38,7 @@ pub struct Deadline(pub RunningTime);
 /// key.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct CollectionEntry {
-    pub collection_id: u64,
+    pub collection_id: CollectionId,
     /// The layer of the newest descriptor.
     pub layer: LayerId,
     /// Whether that layer has range deletions.
@@ -80,7 +80,7 @@ pub struct Settings {
 /// The source of a clone.
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Origin {
-    pub collection_id: u64,
+    pub collection_id: CollectionId,
     /// The clone began with the source's content at this commit.
     pub at: Commit,
 }

@@ -1,7 +1,7 @@
 //! Rows for change feeds, merges and replications.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, LayerId};
+use ratoon_model::types::{ClusterTime, CollectionId, LayerId};
 
 use super::{Commit, CommitTime, Counts};
 
@@ -87,7 +87,7 @@ pub struct LagGuard {
     pub namespace: String,
     pub slot: String,
     /// The collection whose writes are guarded; 0: all collections of the namespace.
-    pub collection_id: u64,
+    pub collection_id: CollectionId,
     pub until: ClusterTime,
 }
 

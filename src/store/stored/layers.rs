@@ -1,7 +1,7 @@
 //! Rows of layers, and of the versions in them.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_model::types::{ClusterTime, LayerId, RunningTime};
+use ratoon_model::types::{ClusterTime, CollectionId, LayerId, RunningTime};
 
 use super::{ChangeLog, Commit, Frozen, Settings, Staging};
 
@@ -10,7 +10,7 @@ use super::{ChangeLog, Commit, Frozen, Settings, Staging};
 #[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Layer {
     /// The collection that writes, or wrote, to it.
-    pub collection_id: u64,
+    pub collection_id: CollectionId,
     /// Layers that a read falls through to when this one has no version of a key, nearest first.
     pub below: Vec<LayerRef>,
     /// The index at which the layer's collection was dropped or truncated. Nothing is written to

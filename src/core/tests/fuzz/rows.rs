@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use ratoon_fuzz::{Target, Verdict, bounded, round_trips};
 use ratoon_model::codec::DecodeError;
 use ratoon_model::types;
-use ratoon_model::types::{ClusterTime, LayerId, Term, UnixTime};
+use ratoon_model::types::{ClusterTime, CollectionId, LayerId, Term, UnixTime};
 use ratoon_store::RequestError;
 use ratoon_store::stored::*;
 
@@ -125,7 +125,7 @@ fn row_examples_of_clients() -> Vec<(&'static str, Vec<u8>)> {
 fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
     let text = |text: &str| text.to_owned();
     let origin = Origin {
-        collection_id: 5,
+        collection_id: CollectionId(5),
         at: Commit { index: 11, time: CommitTime::new(UnixTime::from_millis(2)) },
     };
     let descriptor = Descriptor {
@@ -148,7 +148,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
         (
             "collection",
             encode(&CollectionEntry {
-                collection_id: 12,
+                collection_id: CollectionId(12),
                 layer: LayerId(13),
                 ranges: true,
                 below: Vec::new(),
@@ -174,7 +174,7 @@ fn row_examples_of_collections() -> Vec<(&'static str, Vec<u8>)> {
 
 fn layer_row() -> Layer {
     Layer {
-        collection_id: 12,
+        collection_id: CollectionId(12),
         below: vec![LayerRef {
             layer: LayerId(5),
             max_version: 11,

@@ -11,7 +11,7 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope,
+    Code, CollectionId, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope,
 };
 use ratoon_store::error::RequestError;
 use ratoon_store::read;
@@ -77,7 +77,7 @@ struct Compared {
 /// Where a page begins.
 struct Position {
     /// The ids of the collection on both sides; 0: it is absent there.
-    ids: [u64; 2],
+    ids: [CollectionId; 2],
     indexes: [Index; 2],
     key: Bytes,
 }
@@ -103,8 +103,8 @@ impl Compared {
         Some(Compared { contents, omits_records, ..Compared::of(decision)? })
     }
 
-    fn ids(&self) -> [u64; 2] {
-        self.sides.each_ref().map(|side| side.as_ref().map_or(0, |member| member.id))
+    fn ids(&self) -> [CollectionId; 2] {
+        self.sides.each_ref().map(|side| side.as_ref().map_or(CollectionId(0), |member| member.id))
     }
 
     fn comparison(
@@ -372,9 +372,10 @@ mod tests {
 
     #[test]
     fn a_cursor_keeps_both_sides_and_is_refused_without_the_second() {
-        let cursor = Position { ids: [0, 2], indexes: [3, 4], key: "k".into() }.encode();
+        let cursor =
+            Position { ids: [0, 2].map(CollectionId), indexes: [3, 4], key: "k".into() }.encode();
         let Position { ids, indexes, key } = Position::decode(&cursor).unwrap();
-        assert_eq!((ids, indexes, key), ([0, 2], [3, 4], "k".into()));
+        assert_eq!((ids, indexes, key), ([0, 2].map(CollectionId), [3, 4], "k".into()));
         assert!(Position::decode(&cursor.slice(..PageCursor::HEADER_BYTES)).is_err());
     }
 }

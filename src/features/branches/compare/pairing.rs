@@ -63,7 +63,7 @@ impl Arrangement {
         let mut collections = Vec::new();
         for (sides, ours) in matched {
             if let Some(Side { member, .. }) = &sides.theirs {
-                let theirs = Partner { collection_id: member.id, shared_to: index };
+                let theirs = Partner::new(member.id, index);
                 let [in_clone, in_source] = direction.clone_and_source(ours, theirs);
                 next_base.pairings.push(Pairing::new(
                     member.name.name.as_str(),
@@ -102,18 +102,26 @@ impl Pairing {
     }
 
     fn clone_id(&self) -> CollectionId {
-        self.in_clone.unwrap_or_default().collection_id
+        self.in_clone.unwrap_or_default().id()
     }
 
     fn source_id(&self) -> CollectionId {
-        self.in_source.unwrap_or_default().collection_id
+        self.in_source.unwrap_or_default().id()
     }
 }
 
 impl Partner {
+    pub fn new(id: CollectionId, shared_to: Index) -> Partner {
+        Partner { collection_id: id.0, shared_to }
+    }
+
+    pub fn id(&self) -> CollectionId {
+        CollectionId(self.collection_id)
+    }
+
     /// A partner that shares no index with the other side, and so counts as written.
     fn unshared(collection_id: CollectionId) -> Partner {
-        Partner { collection_id, shared_to: 0 }
+        Partner::new(collection_id, 0)
     }
 }
 
@@ -164,7 +172,8 @@ fn match_up(
             continue;
         }
         let namesake = new_in_ours.remove(&member.name.name);
-        let our_partner = Partner::unshared(namesake.as_ref().map_or(0, |namesake| namesake.id));
+        let our_partner =
+            Partner::unshared(namesake.as_ref().map_or(CollectionId(0), |namesake| namesake.id));
         let sides =
             Sides { base: None, ours: namesake.map(new_side), theirs: Some(new_side(member)) };
         matched.push((sides, our_partner));
@@ -177,7 +186,7 @@ fn take_side(
     members: &mut Members,
     partner: Partner,
 ) -> Result<Option<Side>, StateError> {
-    let Some(member) = members.remove(&partner.collection_id) else { return Ok(None) };
+    let Some(member) = members.remove(&partner.id()) else { return Ok(None) };
     let is_written = is_changed_since(view, member.id, partner.shared_to)?;
     Ok(Some(Side { member, is_written }))
 }

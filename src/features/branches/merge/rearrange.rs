@@ -57,7 +57,7 @@ impl Decision {
         let after =
             self.name.clone().map(|name| CollectionName { namespace: target.clone(), name });
         Some(Rearrangement {
-            collection_id: member.id,
+            collection_id: member.id.0,
             before: (!is_dropped).then(|| (&member.name).into()),
             after: after.as_ref().map(Into::into),
             must_stay_unchanged: self.must_stay_unchanged,
@@ -98,9 +98,8 @@ pub fn begin_branch(
         if let Some(origin) = origin
             && !is_internal(&name)
         {
-            let in_clone = Partner { collection_id: entry.collection_id, shared_to: tx.index() };
-            let in_source =
-                Partner { collection_id: origin.collection_id, shared_to: source_index };
+            let in_clone = Partner::new(entry.collection_id, tx.index());
+            let in_source = Partner::new(origin.collection_id, source_index);
             base.pairings.push(Pairing::new(name.name.as_str(), in_clone, in_source));
         }
     }
@@ -161,7 +160,8 @@ pub(super) fn require_same_names(
     let changed_index = match target.name {
         None => catalog::require_namespace(view, &target.namespace)?.rearranged_index,
         Some(_) => {
-            let newest = DESCRIPTORS.of(&catalog::scope_id(view, target)?).first(view)?;
+            let id = CollectionId(catalog::scope_id(view, target)?);
+            let newest = DESCRIPTORS.of(&id).first(view)?;
             newest.map_or(0, |(Reverse(index), _)| index)
         }
     };
@@ -179,10 +179,10 @@ pub(super) fn require_same_names(
 /// this before the parts are published, while the merge's writes can still be told from the
 /// target's own.
 pub(super) fn share_unwritten(tx: &Transaction<'_>, merge: &mut Merge) -> Result<(), StateError> {
-    for (_, Partner { collection_id, shared_to }) in merge.our_partners() {
-        let exists = catalog::current_name(tx, *collection_id)?.is_some();
-        if exists && !is_changed_since(tx, *collection_id, *shared_to)? {
-            *shared_to = tx.index();
+    for (_, partner) in merge.our_partners() {
+        let exists = catalog::current_name(tx, partner.id())?.is_some();
+        if exists && !is_changed_since(tx, partner.id(), partner.shared_to)? {
+            partner.shared_to = tx.index();
         }
     }
     Ok(())
@@ -195,7 +195,7 @@ pub(super) fn recheck_rearrangements(
 ) -> Result<(), RequestError> {
     let view = &tx.rows;
     for step in merge.rearrangements.iter().filter(|step| step.before.is_some()) {
-        let id = step.collection_id;
+        let id = CollectionId(step.collection_id);
         let name = collection_from(step.before.clone())?;
         if catalog::current_name(view, id)?.as_ref() != Some(&name) {
             return Err(conflict(&name, "was renamed or dropped during the merge").into());
@@ -225,7 +225,9 @@ pub(super) fn rearrange(tx: &mut Transaction<'_>, merge: &Merge) -> Result<u64, 
             (Some(before), Some(after)) if before.namespace == after.namespace => {
                 renames.push([collection_from(Some(before))?, collection_from(Some(after))?])
             }
-            (_, after) => arrivals.push(Member { name: collection_from(after)?, id }),
+            (_, after) => {
+                arrivals.push(Member { name: collection_from(after)?, id: CollectionId(id) })
+            }
         }
     }
 
@@ -280,7 +282,7 @@ pub(super) fn record_arrangement(
     }
     for (name, partner) in merge.our_partners() {
         if let Some(&collection_id) = added.get(name) {
-            *partner = Partner { collection_id, shared_to: tx.index() };
+            *partner = Partner::new(collection_id, tx.index());
         }
     }
     let logged = logged_by(tx, merge, added.into_values().collect())?;
@@ -386,7 +388,7 @@ fn logged_by(
     added: BTreeSet<CollectionId>,
 ) -> Result<Vec<CollectionId>, StateError> {
     let mut logged = added;
-    logged.extend(merge.rearrangements.iter().map(|step| step.collection_id));
+    logged.extend(merge.rearrangements.iter().map(|step| CollectionId(step.collection_id)));
     for part in &merge.parts {
         let id = tx.layer(part.target_layer())?.collection_id;
         if log::log_row(tx, id)?.is_some() {

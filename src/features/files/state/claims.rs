@@ -66,9 +66,9 @@ impl ChunkClaim {
     }
 
     pub(super) fn hold_by(&mut self, id: CollectionId) {
-        if !self.collections.contains(&id) {
+        if !self.collections.contains(&id.0) {
             self.collections.truncate(CLAIM_COLLECTIONS_MAX - 1);
-            self.collections.push(id);
+            self.collections.push(id.0);
         }
     }
 
@@ -185,8 +185,8 @@ pub(super) fn count_use(
     used.versions = used.versions.saturating_add_signed(by);
     if used.versions == 0 {
         CHUNK_USES.delete(tx, &key);
-        for claim in row.claims.values_mut().filter(|claim| claim.collections.contains(&id)) {
-            claim.collections.retain(|other| *other != id);
+        for claim in row.claims.values_mut().filter(|claim| claim.collections.contains(&id.0)) {
+            claim.collections.retain(|other| *other != id.0);
             claim.restart_grace_time(tx.time());
         }
         return Ok(());

@@ -46,7 +46,7 @@ pub fn plan_sharing(
         if collection_id.is_none() && row.is_visible(view, Some(client))? {
             continue;
         }
-        add.shared.push(SharedChunk { digest, collection_id });
+        add.shared.push(SharedChunk { digest, collection_id: collection_id.map(|id| id.0) });
     }
     let is_needed = !add.shared.is_empty();
     Ok(is_needed.then_some(add))
@@ -161,7 +161,7 @@ fn share_chunk(
     let SharedChunk { digest, collection_id } = shared;
     let mut row = take_known_chunk(tx, digest)?;
     let claim = claims::claim_of(tx, &mut row, namespace)?;
-    if let Some(id) = *collection_id {
+    if let Some(id) = collection_id.map(CollectionId) {
         let key = (ChunkDigest(digest.clone()), id);
         if CHUNK_USES.get(tx, &key)?.is_some() {
             claim.hold_by(id);

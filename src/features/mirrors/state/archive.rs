@@ -49,7 +49,7 @@ pub fn hold_sources(view: &dyn View, holds: &mut Holds) -> Result<(), StateError
         let limit =
             last_commit(view, ClusterTime::from_millis(hold.monotonic_ms.saturating_sub(1)))?
                 .unwrap_or_default();
-        let lowest = holds.horizons.entry(row.scope_id).or_insert(limit);
+        let lowest = holds.horizons.entry(CollectionId(row.scope_id)).or_insert(limit);
         *lowest = limit.min(*lowest);
     }
     Ok(())
@@ -128,7 +128,7 @@ pub fn require_no_archive(
     id: CollectionId,
 ) -> Result<(), RequestError> {
     let pushes = all_pushes(tx)?;
-    if !pushes.iter().any(|(_, row)| row.hold.is_some() && row.scope_id == id) {
+    if !pushes.iter().any(|(_, row)| row.hold.is_some() && row.scope_id == id.0) {
         return Ok(());
     }
     let message = format!("{name} is pushed to a mirror that must get all its records");
@@ -167,9 +167,8 @@ impl Replay<'_> {
             // A replay that broke off at a gap would leave old values in place of the newer ones that
             // a resynchronised archive has. So it begins only if it can finish.
             let Hold { first_index, index, .. } = self.hold;
-            if history_start(self.view, catalog::scope_id(self.view, &self.scope)?, index)?
-                > first_index
-            {
+            let id = CollectionId(catalog::scope_id(self.view, &self.scope)?);
+            if history_start(self.view, id, index)? > first_index {
                 return Err(self.gap_after(first_index).into());
             }
             return Ok(vec![self.restart_at(first_index)?]);
@@ -262,7 +261,7 @@ impl Replay<'_> {
 fn lasting_row(event: FeedEvent) -> Option<Row> {
     let value = event.value?;
     Some(Row {
-        collection_id: event.collection_id,
+        collection_id: event.collection_id.0,
         key: event.key,
         value: Some(value.bytes),
         content_type: value.content_type,

@@ -47,7 +47,7 @@ pub(super) fn bind_members(
     let is_failback = replication.is_beginning_failback();
     replication.catalog_hash = page.catalog_hash;
     let catalog = catalog_with_local_names(scope, page);
-    replication.wanted.retain(|range| catalog.contains_key(&range.collection_id));
+    replication.wanted.retain(|range| catalog.contains_key(&range.collection_id()));
 
     for (id, source) in replication.bind_by_id(catalog) {
         if let Some(same_name) = replication.find_unbound(&source.name) {
@@ -66,7 +66,7 @@ pub(super) fn bind_members(
     }
 
     // Readers have never seen a hidden member, so it can be removed before the next publication.
-    let is_abandoned = |member: &mut Member| member.is_hidden && member.source_id() == 0;
+    let is_abandoned = |member: &mut Member| member.is_hidden && !member.has_source();
     for member in replication.members.extract_if(.., is_abandoned) {
         release_member(tx, &member)?;
     }
@@ -82,7 +82,7 @@ fn add_hidden_member(
     source: SourceCollection,
 ) -> Result<(), RequestError> {
     tx.work_bytes.add(NEW_LAYER_COST_BYTES);
-    let collection_id = collections::new_id(tx)?;
+    let collection_id = CollectionId(collections::new_id(tx)?);
     let id = catalog::first_layer(collection_id);
     let settings = source.settings.clone().unwrap_or_default();
     let mut layer =
@@ -110,7 +110,7 @@ impl Replication {
     fn bind_by_id(&mut self, mut catalog: Catalog) -> Catalog {
         for member in &mut self.members {
             let source = member.source.get_or_insert_default();
-            match catalog.remove(&source.collection_id) {
+            match catalog.remove(&CollectionId(source.collection_id)) {
                 Some(current) => *source = current,
                 None => source.collection_id = 0,
             }
@@ -130,7 +130,8 @@ fn catalog_with_local_names(scope: &Scope, page: &Page) -> Catalog {
     let mut catalog = BTreeMap::new();
     for source in &page.catalog {
         let name = scope.name.as_ref().map_or(source.name.clone(), Name::to_string);
-        catalog.insert(source.collection_id, SourceCollection { name, ..source.clone() });
+        let id = CollectionId(source.collection_id);
+        catalog.insert(id, SourceCollection { name, ..source.clone() });
     }
     catalog
 }

@@ -148,7 +148,7 @@ fn publish_names(
         let name =
             name.ok_or_else(|| StateError::corrupt("a member of a replication has no name"))?;
 
-        let is_dropped_at_source = member.source_id() == 0;
+        let is_dropped_at_source = !member.has_source();
         if is_dropped_at_source {
             let must_stay = must_keep_tags(replication) && has_tags(tx, &name)?;
             release_member(tx, member)?;
@@ -165,7 +165,7 @@ fn publish_names(
     }
 
     keep_tagged(tx, scope, replication, &tagged)?;
-    replication.members.retain(|member| member.source_id() > 0);
+    replication.members.retain(Member::has_source);
 
     // Two collections may swap their names, so all old names are deleted first.
     for (name, entry) in &renamed {

@@ -19,7 +19,7 @@ use ratoon_model::limits::REPLICATIONS_MAX;
 use ratoon_model::proto::failure_from_proto;
 use ratoon_model::proto::internal::v1::ReportPush;
 use ratoon_model::proto::v1::{self, ReplicationState};
-use ratoon_model::types::{Code, CommitTime, Failure, Index, Name, Retry, Scope};
+use ratoon_model::types::{Code, CollectionId, CommitTime, Failure, Index, Name, Retry, Scope};
 use ratoon_store::error::{RequestError, StateError, limit_reached};
 use ratoon_store::transaction::Transaction;
 use ratoon_store::{catalog, read};
@@ -191,13 +191,13 @@ pub fn start_push(
                 && let Some(hold) = &mut row.hold
                 && let Some(failure) = failure
             {
-                accept_loss(tx, hold, row.scope_id, failure.code)?;
+                accept_loss(tx, hold, CollectionId(row.scope_id), failure.code)?;
             }
             if had_hold
                 && resynchronises
                 && let Some(hold) = &mut row.hold
             {
-                rewind_hold(tx, hold, row.scope_id)?;
+                rewind_hold(tx, hold, CollectionId(row.scope_id))?;
             }
         }
         None if PUSHES.scan().rows(tx).count() >= REPLICATIONS_MAX => {

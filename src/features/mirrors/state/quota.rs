@@ -38,7 +38,7 @@ pub(super) fn require_quota_to_publish(
     let mut obsolete_bytes = staged.obsolete_bytes;
     for member in replication.members.iter().filter(|member| !member.is_hidden) {
         let layer = tx.layer(member.layer())?;
-        let is_dropped = member.source_id() == 0;
+        let is_dropped = !member.has_source();
         // How many records have expired is unknown. It may be all.
         let has_expired = layer.stored.next_expiry.is_some_and(|next| next.has_passed(time));
         if is_dropped || has_expired {

@@ -110,8 +110,12 @@ pub struct RangeRead {
 
 impl WantedRange {
     /// All keys of a collection.
-    pub(super) fn whole(kind: Kind, collection_id: u64) -> WantedRange {
-        WantedRange { kind: kind.into(), collection_id, ..WantedRange::default() }
+    pub(super) fn whole(kind: Kind, id: CollectionId) -> WantedRange {
+        WantedRange { kind: kind.into(), collection_id: id.0, ..WantedRange::default() }
+    }
+
+    pub(super) fn collection_id(&self) -> CollectionId {
+        CollectionId(self.collection_id)
     }
 
     /// Whether a difference in this range counts as a defect.
@@ -180,8 +184,8 @@ impl RangeSum {
 
 /// Adds a range after the others of its kind, unless a wanted range makes it unnecessary.
 pub fn want(wanted: &mut Vec<WantedRange>, range: WantedRange) {
-    let whole_collection = WantedRange::whole(range.kind(), range.collection_id);
-    let whole_copy = WantedRange::whole(Kind::Copy, range.collection_id);
+    let whole_collection = WantedRange::whole(range.kind(), range.collection_id());
+    let whole_copy = WantedRange::whole(Kind::Copy, range.collection_id());
     let is_covered = wanted.contains(&range) || wanted.contains(&whole_collection);
     let is_needless_comparison = range.kind() == Kind::Compare && wanted.contains(&whole_copy);
     if is_covered || is_needless_comparison {
@@ -216,19 +220,23 @@ impl Member {
 
     /// The id of a hidden collection, which is still in its first layer.
     pub(super) fn incoming_id(&self) -> CollectionId {
-        self.layer
+        CollectionId(self.layer)
     }
 
     /// The id that this collection of the receiver has at the source, or 0 if the source lacks it.
-    pub(super) fn source_id(&self) -> u64 {
-        self.source.as_ref().map_or(0, |source| source.collection_id)
+    pub(super) fn source_id(&self) -> CollectionId {
+        CollectionId(self.source.as_ref().map_or(0, |source| source.collection_id))
+    }
+
+    pub(super) fn has_source(&self) -> bool {
+        self.source_id() != CollectionId(0)
     }
 }
 
 impl Replication {
     /// Adds a wanted range of this kind for every collection of the source.
     pub(super) fn want_all(&mut self, kind: Kind) {
-        for id in self.members.iter().map(Member::source_id).filter(|id| *id > 0) {
+        for id in self.members.iter().filter(|member| member.has_source()).map(Member::source_id) {
             want(&mut self.wanted, WantedRange::whole(kind, id));
         }
     }

@@ -30,8 +30,8 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::Epoch;
 use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
 use ratoon_model::types::{
-    CloneCollection, ClusterId, ClusterTime, Code, Failure, Name, Permission, Revision, Scope,
-    SettingsChange, UnixTime, validate_content_type, validate_key, validate_value,
+    CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure, Name, Permission,
+    Revision, Scope, SettingsChange, UnixTime, validate_content_type, validate_key, validate_value,
 };
 use ratoon_store::catalog;
 use ratoon_store::collections::clones;
@@ -264,7 +264,7 @@ fn apply_page(
 /// Keeps the locks that are held at a fenced source from getting a second holder here.
 fn note_locks(tx: &mut Transaction<'_>, layers: &Layers, page: &Page) -> Result<(), RequestError> {
     for held in &page.locks {
-        let Some(layer) = layers.get(&held.collection_id) else { continue };
+        let Some(layer) = layers.get(&CollectionId(held.collection_id)) else { continue };
         if let Some(name) = collection_of(tx, *layer)? {
             hooks::announce(
                 tx,
@@ -423,7 +423,7 @@ impl Replication {
     }
 
     fn layers_by_source_id(&self) -> Layers {
-        let with_source = self.members.iter().filter(|member| member.source_id() > 0);
+        let with_source = self.members.iter().filter(|member| member.has_source());
         with_source.map(|member| (member.source_id(), member.layer())).collect()
     }
 
@@ -432,11 +432,11 @@ impl Replication {
     /// changes that follow the cursor.
     fn want_invalidated(&mut self, layers: &Layers, page: &Page) {
         let known =
-            page.invalidated.iter().filter(|range| layers.contains_key(&range.collection_id));
+            page.invalidated.iter().filter(|range| layers.contains_key(&range.collection_id()));
         if page.invalidated.len() <= INVALIDATED_RANGES_MAX {
             known.for_each(|range| want(&mut self.wanted, range.clone()));
         } else {
-            for id in BTreeSet::from_iter(known.map(|range| range.collection_id)) {
+            for id in BTreeSet::from_iter(known.map(|range| range.collection_id())) {
                 want(&mut self.wanted, WantedRange::whole(Kind::Compare, id));
             }
         }

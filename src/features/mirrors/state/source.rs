@@ -152,7 +152,8 @@ fn slot_commands(
 
     let mut commands = Vec::new();
     if let Some(slot) = SLOTS.get(view, &scope.with_name(name.clone()))? {
-        let is_for_other_collection = slot.collection_id != cursor_after(view, &scope, 0)?.scope_id;
+        let is_for_other_collection =
+            slot.collection_id != CollectionId(cursor_after(view, &scope, 0)?.scope_id);
         let is_recent = || now < slot.set_at.monotonic + interval;
         let has_first_content = published_ms > 0
             && slot.mirror.is_some_and(|report| report.published_at == ClusterTime::ZERO);
@@ -393,7 +394,7 @@ impl Source<'_> {
                 && let Some(left) = self.features.find(|it| it.held_for(self.view, &name, now))?
             {
                 self.header.locks.push(HeldLocks {
-                    collection_id: entry.collection_id,
+                    collection_id: entry.collection_id.0,
                     left_ms: milliseconds(left),
                 });
             }
@@ -406,7 +407,7 @@ impl Source<'_> {
             }
 
             catalog.push(SourceCollection {
-                collection_id: entry.collection_id,
+                collection_id: entry.collection_id.0,
                 name: name.name.to_string(),
                 settings: Some(layer.settings.into()),
                 begins_empty: false,
@@ -469,7 +470,7 @@ impl Source<'_> {
             return Ok(vec![Page { lost_after: Some(lost.committed), ..self.gap()? }]);
         }
         self.header.caught_up = revision.is_some();
-        self.wanted.retain(|range| self.collections.contains_key(&range.collection_id));
+        self.wanted.retain(|range| self.collections.contains_key(&range.collection_id()));
         // This cluster may have been started from old disks since, so the receiver must compare
         // everything. It gets the changes first, which normally leave no difference to repair.
         if let Some(cursor) = &self.header.cursor
@@ -582,7 +583,8 @@ impl Source<'_> {
             .and_then(|value| value.expires)
             .map(|local| self.offset.to_lineage(local));
         let (value, content_type) = value.map(|value| (value.bytes, value.content_type)).unzip();
-        Row { collection_id, key, value, content_type: content_type.unwrap_or_default(), expires }
+        let content_type = content_type.unwrap_or_default();
+        Row { collection_id: collection_id.0, key, value, content_type, expires }
     }
 
     /// Answers the first wanted ranges until the page is full.
@@ -622,7 +624,7 @@ impl Source<'_> {
         range: &WantedRange,
         space_left: ScanBudget,
     ) -> Result<RangeAnswer, RequestError> {
-        let id = range.collection_id;
+        let id = range.collection_id();
         let read = range.read(self.view, &self.collections[&id], space_left, |record| {
             if self.request.wants_type(record.content_type) {
                 page.rows.push(self.row(id, record.key.clone(), Some(Value::from(&record))));
@@ -639,7 +641,7 @@ impl Source<'_> {
     ) -> Result<RangeAnswer, RequestError> {
         let size = if range.kind() == Kind::Refine { REFINED_SIZE } else { SUM_SIZE };
         let budget = ScanBudget { rows: size.rows.min(space_left.rows * SUM_SPEEDUP), ..size };
-        let mut read_view = self.collections[&range.collection_id].clone();
+        let mut read_view = self.collections[&range.collection_id()].clone();
         read_view.time = range.sum_time(read_view.time, self.offset);
         let mut sum = RangeSum::default();
         let read = range.read(self.view, &read_view, budget, |record| {

@@ -113,7 +113,7 @@ fn values_of(
             bytes,
             ..Value::default()
         });
-        let layer = layers.get(&row.collection_id).ok_or_else(malformed)?;
+        let layer = layers.get(&CollectionId(row.collection_id)).ok_or_else(malformed)?;
         values.entry(*layer).or_default().insert(row.key.clone(), value);
     }
     Ok(values)
@@ -136,7 +136,7 @@ fn add_deletions(
             continue;
         }
 
-        let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+        let id = *layers.get(&range.collection_id()).ok_or_else(malformed)?;
         let staged = staged_view(tx, id, BEFORE_EXPIRY)?;
         let values = values.entry(id).or_default();
         let RangeRead { rest, work, .. } = if has_budget(budget_left) {
@@ -189,7 +189,7 @@ pub(super) fn compare_sums(
             continue;
         }
 
-        let id = *layers.get(&range.collection_id).ok_or_else(malformed)?;
+        let id = *layers.get(&range.collection_id()).ok_or_else(malformed)?;
         let staged = staged_view(tx, id, range.sum_time(time, offset))?;
         let mut sum = RangeSum::default();
         let read = range.read(tx, &staged, budget_left, |record| sum.add(&record, offset))?;
@@ -235,7 +235,7 @@ pub(super) fn want_own_changes(
 
     // Maps the local id of each collection to its id at the source.
     let mut source_ids = BTreeMap::new();
-    for member in replication.members.iter().filter(|member| member.source_id() > 0) {
+    for member in replication.members.iter().filter(|member| member.has_source()) {
         source_ids.insert(tx.layer(member.layer())?.collection_id, member.source_id());
     }
 

@@ -137,7 +137,7 @@ fn ranges_to_request(
     let mut bytes = 0;
     for mut range in replication.wanted.iter().cloned() {
         if range.is_proof() {
-            range.watermark_time = watermark_time(view, replication, range.collection_id)?;
+            range.watermark_time = watermark_time(view, replication, range.collection_id())?;
         }
         bytes += range.encoded_len();
         let would_delay_promotion = is_fencing && range.kind() == Kind::Verify;

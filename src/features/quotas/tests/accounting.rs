@@ -180,7 +180,7 @@ fn a_replication_that_updates_a_collection_can_upload_its_new_content_beside_the
     let push = v1::StartReplicationRequest {
         scope: "default/c".into(),
         source: "default/c".into(),
-        overwrite: replica.id_of("c"),
+        overwrite: replica.id_of("c").0,
         ..Default::default()
     };
     replica.run(push).unwrap();

@@ -124,7 +124,7 @@ pub fn start_watch(
             index_at(view, UnixTime::from_millis(*unix_ms))?.unwrap_or(0)
         }
         (Revision::Tag(tag), Some(name)) => {
-            tag_row(view, &name, catalog::scope_id(view, scope)?, tag)?.at.index
+            tag_row(view, &name, catalog::collection(view, &name)?.collection_id, tag)?.at.index
         }
         _ => {
             let message = "a watch begins at an index, a time, or a tag of its collection";
@@ -152,9 +152,9 @@ fn refuse_namesake(
     let has_name = |place: Placement| {
         place.namespace == name.namespace.as_str() && place.name == name.name.as_str()
     };
-    for row in EVENTS.scan().starting_at(&(cursor.index, 0)).rows(view) {
+    for row in EVENTS.scan().starting_at(&(cursor.index, CollectionId(0))).rows(view) {
         let ((index, id), event) = row?;
-        if id != cursor.scope_id && event.before.is_some_and(has_name) {
+        if id != CollectionId(cursor.scope_id) && event.before.is_some_and(has_name) {
             let message = format!("{name} was another collection before index {index}");
             let hint = "watch the whole namespace, or begin again with the content (--content)";
             return Err(Failure::new(Code::CollectionNotFound, message).hint(hint).into());
@@ -173,8 +173,8 @@ fn refuse_earlier_namespace(
     let namespace = &scope.namespace;
     let created = namesakes::created_index(view, namespace)?;
     let Some(created) = created.filter(|created| cursor.index < *created) else { return Ok(()) };
-    let from = (cursor.index, 0);
-    let to = (created, 0);
+    let from = (cursor.index, CollectionId(0));
+    let to = (created, CollectionId(0));
     // Each collection of a dropped namespace has left it with an event.
     for row in EVENTS.scan().starting_at(&from).before(&to).rows(view) {
         let (_, event) = row?;
@@ -237,7 +237,7 @@ pub fn watch(
         v1::Event {
             kind: kind.into(),
             index,
-            collection_id,
+            collection_id: collection_id.0,
             collection,
             record,
             end,

@@ -181,7 +181,7 @@ impl Reader<'_> {
             let layer = &layers[number];
             let pending = &mut all_pending[number];
 
-            let position = (self.cursor.index, self.cursor.collection_id);
+            let position = (self.cursor.index, CollectionId(self.cursor.collection_id));
             if (index, collection_id) > position {
                 self.move_to(index, collection_id);
                 if self.range_bytes() > RANGE_CACHE_BYTES_MAX {
@@ -200,7 +200,7 @@ impl Reader<'_> {
             queue.extend(pending.next_index().map(|index| (index, collection_id, number)));
         }
 
-        self.move_to(self.applied.index + 1, 0);
+        self.move_to(self.applied.index + 1, CollectionId(0));
         Ok(Progress::Finished)
     }
 
@@ -210,7 +210,7 @@ impl Reader<'_> {
             cursor.is_initial = false;
         }
         cursor.index = index;
-        cursor.collection_id = collection_id;
+        cursor.collection_id = collection_id.0;
         cursor.version = OPENING;
         cursor.key = Bytes::new();
     }
@@ -529,7 +529,8 @@ impl<'a> Reader<'a> {
         }
         let FeedEvent { kind, index, collection_id, .. } = span.opening;
         let own_place = (index, collection_id, EXPIRIES);
-        let cursor_place = (self.cursor.index, self.cursor.collection_id, self.cursor.version);
+        let cursor_place =
+            (self.cursor.index, CollectionId(self.cursor.collection_id), self.cursor.version);
         let had_records = matches!(kind, Kind::Unspecified | Kind::Rename | Kind::Configure);
         let first = if had_records && own_place >= cursor_place { index } else { index + 1 };
         let start = if had_records && own_place == cursor_place {

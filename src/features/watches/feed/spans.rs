@@ -80,13 +80,13 @@ impl Spans {
         let first_span = |id, place: &Placement| Span::new(id, cursor.index, first_kind, place);
         let mut spans: BTreeMap<CollectionId, Vec<Span>> = BTreeMap::new();
         let mut event_rows = 0;
-        let events = EVENTS.scan().starting_at(&(from, 0));
+        let events = EVENTS.scan().starting_at(&(from, CollectionId(0)));
         for row in events.rows(view) {
             let ((index, id), CollectionEvent { before, after, is_empty, is_purged }) = row?;
             event_rows += 1;
 
             // The `scope_id` of a namespace is 0.
-            let is_watched = cursor.scope_id == 0 || cursor.scope_id == id;
+            let is_watched = cursor.scope_id == 0 || cursor.scope_id == id.0;
             let is_in_scope =
                 |place: &Placement| is_watched && place.namespace == scope.namespace.as_str();
             let before = before.filter(is_in_scope);
@@ -129,7 +129,7 @@ impl Spans {
         scope: &Scope,
         cursor: &FeedCursor,
     ) -> Result<Spans, RequestError> {
-        let collection_id = cursor.scope_id;
+        let collection_id = CollectionId(cursor.scope_id);
         let mut kind = if cursor.is_initial { Kind::Enter } else { Kind::Unspecified };
         let mut index = cursor.index;
         let mut all = Vec::new();
@@ -187,9 +187,9 @@ fn current_places(
 ) -> Result<BTreeMap<CollectionId, Placement>, StateError> {
     let namespace = &scope.namespace;
     if scope.name.is_some() {
-        let place = catalog::placement(view, cursor.scope_id)?;
+        let place = catalog::placement(view, CollectionId(cursor.scope_id))?;
         let place = place.filter(|place| place.namespace == namespace.as_str());
-        return Ok(place.map(|place| (cursor.scope_id, place)).into_iter().collect());
+        return Ok(place.map(|place| (CollectionId(cursor.scope_id), place)).into_iter().collect());
     }
     let collections = COLLECTIONS.with_prefix(namespace).rows(view).map(|row| {
         let (name, entry) = row?;

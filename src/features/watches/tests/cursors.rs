@@ -26,7 +26,7 @@ fn revealing_reads(view: &dyn View, asked: &str) -> String {
     let id = hidden.collection_id;
     let now = read::applied(view).unwrap();
     let page = |position, key: &'static str| {
-        PageCursor { collection_id: id, position, key: key.into() }.encode()
+        PageCursor { collection_id: CollectionId(id), position, key: key.into() }.encode()
     };
     let own = feed::start_watch(view, &scope, &Revision::Index(1), false).unwrap();
     let mut feed = FeedCursor { scope_id: id, collection_id: id, ..own };

@@ -71,7 +71,7 @@ impl SharedFeeds {
         cursor: &FeedCursor,
         budget: &Budget,
     ) -> Subscription {
-        let collection_id = cursor.scope_id;
+        let collection_id = CollectionId(cursor.scope_id);
         let with_previous = cursor.with_previous;
         let feed = FeedId { scope: scope.clone(), collection_id, with_previous };
         let mut running = self.running.lock();

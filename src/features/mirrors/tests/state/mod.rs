@@ -412,7 +412,7 @@ fn a_fetch_replaces_a_collection_only_if_it_names_its_id() {
     let mut replica = Replica::mirrored(&[]);
     replica.run(Command::create_collection(collection("m"))).unwrap();
     replica.edit("m", "a=own z=own");
-    let id = replica.id_of("m");
+    let id = replica.id_of("m").0;
     for overwrite in [0, id + 1] {
         assert_refused(replica.run(fetch("m", overwrite)), Code::AlreadyExists);
     }
