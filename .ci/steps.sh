@@ -10,10 +10,11 @@ rm -f "$results/failed" "$results/verdicts"
 # `timeout` gives each step a process group of its own, which Ctrl-C does not reach.
 trap 'cat "$results"/*.pid 2>/dev/null | xargs -r kill; jobs -pr | xargs -r kill' EXIT
 
-# Ends a command that hangs, with all its children.
+# Ends a command that hangs, with all its children. The command gets a session of its own, because Linux
+# shares the CPU between sessions first: a step with many busy threads then cannot starve one beside it.
 # usage: limited PID_FILE COMMAND...
 limited() {
-  timeout --kill-after=30 "$STEP_SECONDS_MAX" "${@:2}" &
+  setsid timeout --kill-after=30 "$STEP_SECONDS_MAX" "${@:2}" &
   echo $! >"$1"
   wait $!
   local status=$?
