@@ -87,7 +87,7 @@
 //! share.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -101,6 +101,7 @@ use raft::{
 use thiserror::Error;
 
 use crate::manifest::{ManifestError, malformed};
+use crate::proto::receiver::check_offer;
 use crate::{
     Index, NodeId, Snapshot, SnapshotId, SnapshotInfo, SnapshotOffer, SnapshotStore, StoreError,
     Transfers,
@@ -124,6 +125,10 @@ pub enum GateError {
     /// The snapshot was not made by a [`SnapshotStorage`].
     #[error("the snapshot carries no valid offer: {0}")]
     Offer(#[from] ManifestError),
+    /// This node can never pull the offered snapshot, for this reason. For example, it belongs to
+    /// another [cluster](crate::Config::cluster).
+    #[error("the offer of a snapshot is refused: {0}")]
+    Refused(String),
     /// The snapshot was removed from the store.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -199,7 +204,21 @@ struct Members {
 #[derive(Debug, Default)]
 struct Demand {
     is_new: bool,
-    last_asked: Option<Instant>,
+    /// When followers have first and last asked, without a pause.
+    asked: Option<RangeInclusive<Instant>>,
+}
+
+impl Demand {
+    /// Since when followers have been asking; `None` if none has asked recently.
+    fn since(&self) -> Option<Instant> {
+        let current = self.asked.as_ref().filter(|asked| asked.end().elapsed() < DEMAND_LASTS);
+        current.map(|asked| *asked.start())
+    }
+
+    fn note_request(&mut self) {
+        let now = Instant::now();
+        *self = Demand { is_new: true, asked: Some(self.since().unwrap_or(now)..=now) };
+    }
 }
 
 /// Sits between the network and a `RawNode`. None of its methods waits for a transfer.
@@ -258,6 +277,9 @@ impl Gate {
             return Ok(node.step(message)?);
         }
         let offer = SnapshotOffer::decode(message.get_snapshot().get_data())?;
+        check_offer(&offer.reference, self.transfers.config().cluster)
+            .map_err(GateError::Refused)?;
+
         if !self.offered.contains(&offer.reference.id) {
             self.offered.push_front(offer.reference.id);
             self.offered.truncate(REMEMBERED_OFFERS_MAX);
@@ -272,7 +294,7 @@ impl Gate {
 
     /// Advances the transfers. Call it at least once for each tick, before `RawNode::ready`.
     ///
-    /// On a follower, it steps a snapshot that has arrived, or cancels a pull that the log has
+    /// On a follower, it steps a snapshot that has arrived and was verified, or cancels a pull that the log has
     /// overtaken. On a leader, it makes raft-rs resend unanswered offers.
     ///
     /// # Errors
@@ -285,7 +307,8 @@ impl Gate {
     }
 
     /// Whether a follower needs a snapshot, and no stored snapshot would do. Save one then; the
-    /// flag is raised again with each heartbeat until you have, and the log is kept meanwhile.
+    /// flag is raised again with each heartbeat until you have, and the log is kept meanwhile, for at
+    /// most the idle time in [`Config::retention`](crate::Config::retention).
     pub fn wants_snapshot(&self) -> bool {
         std::mem::take(&mut self.demand.lock().is_new)
     }
@@ -307,9 +330,12 @@ impl Gate {
     /// term of that index, so with `MemStorage` pass it to `compact` as it is.
     pub fn compaction_limit<S: Storage>(&self, node: &RawNode<S>, wanted: Index) -> Index {
         // Otherwise the log could leave a snapshot behind while it is being saved, again and again.
-        if self.demand.lock().last_asked.is_some_and(|asked| asked.elapsed() < DEMAND_LASTS) {
+        // A save may also fail for ever, perhaps because the log has filled the disk.
+        let patience = self.transfers.config().retention.pin_idle_max;
+        if self.demand.lock().since().is_some_and(|first| first.elapsed() < patience) {
             return 0;
         }
+
         // A node that is not a member needs no log.
         let matched =
             |follower| node.raft.prs().get(follower).map_or(Index::MAX, |known| known.matched);
@@ -363,6 +389,9 @@ impl Gate {
             };
             if !is_offered && !is_member(metadata.get_conf_state(), node.raft.id) {
                 continue;
+            }
+            if !self.transfers.is_verified(snapshot.id()) {
+                return Ok(());
             }
 
             let reference = snapshot.reference(offer.reference.sources.clone());
@@ -419,13 +448,14 @@ impl<S: Storage> SnapshotStorage<S> {
     fn offer(&self, index_min: Index, to: NodeId) -> Option<eraftpb::Snapshot> {
         let mut stored = self.transfers.store().list();
         stored.sort_by_key(|meta| !meta.pinned_for.contains(&to));
-        // Without the term of its last entry, the log could not continue the snapshot.
-        stored.retain(|meta| meta.index >= index_min && self.inner.term(meta.index).is_ok());
+        stored.retain(|meta| meta.index >= index_min);
         stored.into_iter().find_map(|meta| {
             // A snapshot that cannot be read is of no use, so the next snapshot is tried.
             let snapshot = self.transfers.snapshot(meta.id)?;
             let metadata = metadata(&snapshot).ok()?;
-            if !is_member(metadata.get_conf_state(), to) {
+            // The log must continue the snapshot, which may be from an earlier log.
+            let is_continued = self.inner.term(metadata.index) == Ok(metadata.term);
+            if !is_continued || !is_member(metadata.get_conf_state(), to) {
                 return None;
             }
             raft_snapshot(metadata, &self.transfers.offer(&snapshot, to).ok()?).ok()
@@ -437,7 +467,7 @@ impl<S: Storage> Storage for SnapshotStorage<S> {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let compacted = self.inner.first_index()?.saturating_sub(1);
         self.offer(request_index.max(compacted).max(1), to).ok_or_else(|| {
-            *self.demand.lock() = Demand { is_new: true, last_asked: Some(Instant::now()) };
+            self.demand.lock().note_request();
             raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable)
         })
     }

@@ -1,8 +1,11 @@
 //! [`Transfers`]: a store, a source and a receiver behind one handle.
 
 mod pull;
+mod receivers;
 mod save;
+mod verify;
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
@@ -11,11 +14,15 @@ use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::receivers::Receivers;
+use self::verify::Verification;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::manifest::Part;
 use crate::proto::receiver::ReceiverOptions;
@@ -48,6 +55,9 @@ struct Shared {
     sender: SenderHandle,
     receiver: ReceiverHandle,
     outcomes: broadcast::Sender<pull::Outcome>,
+    receivers: Mutex<Receivers>,
+    verifications: Mutex<BTreeMap<SnapshotId, Verification>>,
+    runtime: Handle,
     /// The generation of the state. It changes with each restore, after which cached checksums are
     /// invalid.
     generation: AtomicU64,
@@ -111,6 +121,9 @@ impl Transfers {
             first_retention: config.source_timeout,
         };
         Ok(Transfers(Arc::new(Shared {
+            receivers: Mutex::new(Receivers::new(config.retention.pin_idle_max)),
+            verifications: Mutex::default(),
+            runtime: Handle::current(),
             config,
             clock,
             store,
@@ -147,8 +160,9 @@ impl Transfers {
     /// It also *pins* the snapshot: the store keeps it, and
     /// [`compaction_limit`](Self::compaction_limit) keeps the log. The pin is released when the
     /// receiver has caught up, or has taken no data for the time in [`Config::retention`]. A
-    /// repeated offer does not renew it; otherwise a receiver with a full disk would make this
-    /// node's disk fill up, too.
+    /// repeated offer does not renew it, and after that time the offer of a newer snapshot keeps the
+    /// log only from that snapshot on. Otherwise a receiver that is dead, or has a full disk, would
+    /// make this node's disk fill up.
     ///
     /// # Errors
     ///
@@ -159,10 +173,12 @@ impl Transfers {
         receiver: NodeId,
     ) -> Result<SnapshotOffer, StoreError> {
         let config = &self.0.config;
-        let stored = self.store().metadata(snapshot.id());
-        if !stored.is_some_and(|stored| stored.pinned_for.contains(&receiver)) {
-            self.pin(snapshot.id(), receiver)?;
+        let now = self.0.clock.now().instant;
+        self.store().hold(snapshot.id())?;
+        if self.0.receivers.lock().note_offer(receiver, snapshot.id(), now) {
+            self.store().pin(snapshot.id(), receiver, now)?;
         }
+
         let embedded = match config.mode {
             TransferMode::Streaming => None,
             TransferMode::Embedded => match self.store().embed(snapshot.id()) {
@@ -180,19 +196,25 @@ impl Transfers {
     ///
     /// `matched` returns the last index that a node is known to have; 0 if that is unknown.
     pub fn compaction_limit(&self, wanted: Index, matched: impl Fn(NodeId) -> Index) -> Index {
+        let now = self.0.clock.now().instant;
         let mut limit = wanted;
         for snapshot in self.store().list() {
             for receiver in snapshot.pinned_for {
                 let matched = matched(receiver);
+                let mut receivers = self.0.receivers.lock();
                 if matched >= wanted.max(snapshot.index) {
                     self.store().unpin(receiver);
+                    receivers.forget(receiver);
                 }
-                // Keep the log from `matched` on, not only from the snapshot: the receiver may be
-                // finishing an older snapshot from another node.
-                limit = limit.min(matched);
+                limit = limit.min(receivers.limit(receiver, snapshot.index, matched, now));
             }
         }
         limit
+    }
+
+    /// The settings with which it was started.
+    pub fn config(&self) -> &Config {
+        &self.0.config
     }
 
     /// Serves the requests of a receiver until its connection closes.
@@ -232,8 +254,12 @@ impl Transfers {
         Ok(())
     }
 
-    fn pin(&self, id: SnapshotId, receiver: NodeId) -> Result<(), StoreError> {
-        self.store().pin(id, receiver, self.0.clock.now().instant)
+    fn note_data(&self, id: SnapshotId, receiver: NodeId) {
+        let now = self.0.clock.now().instant;
+        // If the snapshot is gone, the next read fails.
+        if self.store().pin(id, receiver, now).is_ok() {
+            self.0.receivers.lock().note_data(receiver, id, now);
+        }
     }
 }
 
@@ -273,8 +299,7 @@ impl SendStream for Pinning {
         if self.has_answered
             && let Some(transfers) = self.transfers.upgrade().map(Transfers)
         {
-            // If the snapshot is gone, the next read fails.
-            let _pinned = transfers.pin(self.snapshot, self.peer);
+            transfers.note_data(self.snapshot, self.peer);
         }
         self.has_answered = true;
         self.send.write(bytes).await

@@ -60,7 +60,8 @@ pub(super) enum Outcome {
 }
 
 impl Transfers {
-    /// Pulls an offered snapshot, and returns once it is verified, durable and in the store.
+    /// Pulls an offered snapshot, and returns once it is verified, durable and in the store. If
+    /// the store has it already, it is verified again.
     ///
     /// It survives disconnects and a full disk, so it has no timeout. There is one pull at a time:
     /// this pull replaces the pull of any other snapshot, and takes over the files that they share.
@@ -80,7 +81,14 @@ impl Transfers {
         let mut outcomes = self.0.outcomes.subscribe();
         loop {
             if let Some(snapshot) = self.snapshot(id) {
-                return Ok(snapshot);
+                match self.verification(id).await {
+                    Ok(_) => return Ok(snapshot),
+                    Err(reason) if self.snapshot(id).is_some() => {
+                        return Err(PullError::Failed { kind: FailureKind::Disk, reason });
+                    }
+                    // It was corrupt, and is pulled again.
+                    Err(_) => {}
+                }
             }
             if !self.0.receiver.deliver(Input::Demand(offer.clone())).await {
                 return Err(PullError::Stopped);

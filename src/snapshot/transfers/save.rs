@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::Transfers;
+use super::verify::verify_or_quarantine;
 use crate::manifest::{ManifestError, is_safe_name};
 use crate::store::{BuildOptions, build_manifest, copy, link_or_copy, link_parts, list_files};
 use crate::{Index, Snapshot, SnapshotStore, StoreError, Term};
@@ -126,11 +127,8 @@ impl Transfers {
     /// checksums. It is then quarantined, so that the next offer is pulled again.
     pub fn restore(&self, snapshot: &Snapshot, target: impl AsRef<Path>) -> Result<(), StoreError> {
         let target = target.as_ref();
-        let id = snapshot.id();
-        if let Some(problem) = self.store().verify(id, &|| true)?.problems.into_iter().next() {
-            self.store().set_aside(id, &problem)?;
-            return Err(StoreError::Corrupt { what: format!("snapshot {id}"), problem });
-        }
+        verify_or_quarantine(self.store(), snapshot.id())?;
+
         fs::create_dir(target)
             .map_err(|cause| StoreError::io(format!("creating {}", target.display()), cause))?;
         self.0.generation.fetch_add(1, Ordering::Relaxed);

@@ -6,6 +6,8 @@
 mod buckets;
 mod hostile;
 mod hostile_receivers;
+#[cfg(feature = "openraft")]
+mod openraft;
 #[cfg(feature = "testing-quic")]
 mod quic;
 #[cfg(feature = "raft-rs")]

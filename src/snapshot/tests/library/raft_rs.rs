@@ -3,6 +3,7 @@
 use raft::prelude::{ConfState, Message, MessageType, SnapshotMetadata};
 use raft::storage::MemStorage;
 use raft::{RawNode, Storage};
+use ratoon_snapshot::ClusterId;
 use ratoon_snapshot::raft_rs::{self, Gate, GateError, SnapshotStorage};
 
 use super::*;
@@ -33,6 +34,24 @@ impl Follower {
     fn restored(&mut self) -> (u64, NodeId) {
         self.gate.poll(&mut self.raft).unwrap();
         (self.raft.raft.raft_log.committed, self.raft.raft.leader_id)
+    }
+
+    /// Like `restored`, but waits until Raft has taken a snapshot.
+    async fn await_restored(&mut self) -> (u64, NodeId) {
+        let polling = async {
+            while self.restored() == (0, 0) {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(PATIENCE, polling).await.unwrap();
+        self.restored()
+    }
+
+    /// Asserts that Raft takes no snapshot, even after the time that its verification needs.
+    async fn assert_takes_nothing(&mut self) {
+        assert_eq!(self.restored(), (0, 0));
+        sleep(Duration::from_millis(300)).await;
+        assert_eq!(self.restored(), (0, 0));
     }
 }
 
@@ -78,7 +97,7 @@ async fn the_snapshot_of_an_old_leader_is_finished_and_stepped_under_the_new_one
         assert_eq!(follower.restored(), (0, 0));
         old.link.limit(0);
         until(|| node.transfers.newest().is_some()).await;
-        assert_eq!(follower.restored(), (10, 3));
+        assert_eq!(follower.await_restored().await, (10, 3));
         let ready = follower.raft.ready();
         assert_eq!(follower.gate.snapshot(ready.snapshot()).unwrap().index(), 10);
     }
@@ -100,8 +119,8 @@ async fn a_deposed_leader_is_not_told_of_a_later_snapshot() {
     // After a restart, the follower no longer knows the term in which it was offered.
     let mut restarted = Follower::new(&node);
     restarted.step(stale);
-    assert_eq!(restarted.restored(), (0, 0));
-    assert_eq!(follower.restored(), (20, 3));
+    restarted.assert_takes_nothing().await;
+    assert_eq!(follower.await_restored().await, (20, 3));
 }
 
 #[tokio::test]
@@ -151,7 +170,7 @@ async fn a_requested_snapshot_is_not_replaced_by_an_older_one() {
     leader.link.cut(true);
     follower.raft.raft.pending_request_snapshot = 15;
     follower.step(offer(&leader, 2, 20));
-    assert_eq!(follower.restored(), (0, 0));
+    follower.assert_takes_nothing().await;
 }
 
 #[tokio::test]
@@ -163,5 +182,59 @@ async fn a_stored_snapshot_with_other_metadata_does_not_block_an_offer() {
     let mut follower = Follower::new(&node);
     follower.step(offer(&leader, 2, 10));
     until(|| node.transfers.snapshots().len() == 2).await;
-    assert_eq!(follower.restored(), (10, 1));
+    assert_eq!(follower.await_restored().await, (10, 1));
+}
+
+/// A state in memory reads the files without `restore`, which would verify them.
+#[tokio::test]
+async fn a_snapshot_that_has_decayed_since_its_pull_is_pulled_again() {
+    let leader = Node::start(1).await;
+    let node = Node::start(2).await;
+    let message = offer(&leader, 2, 10);
+    let pulled = node.pull(SnapshotOffer::decode(message.get_snapshot().get_data()).unwrap()).await;
+    let right = fs::read(pulled.directory().join("state")).unwrap();
+    fs::write(pulled.directory().join("state"), vec![9; right.len()]).unwrap();
+    drop(pulled);
+
+    let mut follower = Follower::new(&node);
+    let offering = async {
+        while follower.restored() == (0, 0) {
+            follower.step(message.clone());
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(PATIENCE, offering).await.unwrap();
+    let stepped = follower.gate.snapshot(follower.raft.snap().unwrap()).unwrap();
+    assert!(fs::read(stepped.directory().join("state")).unwrap() == right);
+}
+
+/// The directory has outlived an earlier log.
+#[tokio::test]
+async fn a_snapshot_that_contradicts_the_log_is_not_offered() {
+    let leader = Node::start(1).await;
+    let earlier = SnapshotMetadata { term: 7, ..applied(10, &[1, 2]) };
+    leader.transfers.save_reader(raft_rs::info(&earlier), "state", &b""[..]).unwrap();
+    let gate = Gate::new(leader.transfers.clone());
+    gate.storage(compacted_log(10)).snapshot(0, FOLLOWER).unwrap_err();
+    assert!(gate.wants_snapshot());
+}
+
+#[tokio::test]
+async fn the_application_learns_why_an_offer_is_refused() {
+    let leader = Node::start(1).await;
+    let node = Node::with(2, |config| config.cluster = ClusterId([1; 16])).await;
+    let mut follower = Follower::new(&node);
+    let refusal = follower.gate.step(&mut follower.raft, offer(&leader, 2, 10)).unwrap_err();
+    assert!(matches!(refusal, GateError::Refused(reason) if reason.contains("another cluster")));
+}
+
+#[tokio::test]
+async fn a_save_that_never_succeeds_does_not_keep_the_log_for_ever() {
+    let patience = Duration::from_millis(200);
+    let node = Node::with(1, |config| config.retention.pin_idle_max = patience).await;
+    let Follower { gate, raft } = Follower::new(&node);
+    raft.store().snapshot(0, 3).unwrap_err();
+    sleep(patience).await;
+    raft.store().snapshot(0, 3).unwrap_err();
+    assert_eq!(gate.compaction_limit(&raft, 50), 50);
 }

@@ -255,6 +255,18 @@ async fn data_keeps_a_pin_alive_and_repeated_offers_do_not() {
 }
 
 #[tokio::test]
+async fn a_stored_snapshot_that_has_decayed_is_pulled_again() {
+    let source = Node::start(1).await;
+    let receiver = Node::start(2).await;
+    let tree = files(&[("file", 100)]);
+    let offer = source.offer(10, &tree);
+    let pulled = receiver.pull(offer.clone()).await;
+    fs::write(pulled.directory().join("file"), [9; 100]).unwrap();
+    drop(pulled);
+    assert_has(receiver.pull(offer).await.directory(), &tree);
+}
+
+#[tokio::test]
 async fn a_pull_that_the_log_has_overtaken_ends() {
     let source = Node::start(1).await;
     let receiver = Node::start(2).await;
