@@ -31,7 +31,7 @@ pub fn load_supported(
 /// Raises the feature level. `confirmed` are the nodes that have said that they support the
 /// level. The reply is `Started` if the level has changed.
 ///
-/// This node may have been rolled back since it has confirmed the level. So whoever applies
+/// This node may have been downgraded since it confirmed the level. So whoever applies
 /// entries must call `require_supported` before it stores their writes.
 pub fn raise_feature_level(
     tx: &mut Transaction<'_>,
