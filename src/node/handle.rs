@@ -59,10 +59,10 @@ impl Handle {
         if matches!(call.kind, Some(CallKind::Chain(_) | CallKind::Release(_))) {
             return integrity::answer(&host, call).await;
         }
-        // A joining node waits for this call, which reads only a few rows.
-        let is_opening = call.kind == Some(CallKind::Open(false));
-        let priority = if is_opening { Priority::Normal } else { Priority::Low };
-        self.host().spawn(priority, async move { integrity::answer(&host, call).await }).await
+        // The caller paces its calls and waits with a timeout. At a low priority, a busy node would
+        // look like one that is down.
+        let answer = async move { integrity::answer(&host, call).await };
+        self.host().spawn(Priority::Normal, answer).await
     }
 
     /// See `integrity::end_dispute`.

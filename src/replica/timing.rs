@@ -17,8 +17,7 @@ pub const PREPARE_PAUSE: Duration = Duration::from_secs(5);
 pub const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a call that opens a view, or asks for the chain.
 pub const SCRUB_OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of the other calls of scrubs and repairs. The other node may have to read many rows, at
-/// a low priority.
+/// Timeout of the other calls of scrubs and repairs. The other node may have to read many rows.
 const SCRUB_CALL_TIMEOUT: Duration = Duration::from_secs(50);
 
 pub fn scrub_call_timeout(call: &ScrubCall) -> Duration {

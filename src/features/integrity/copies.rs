@@ -34,7 +34,7 @@ use super::{CallKind, Host, ScrubAnswer, ScrubCall, answer};
 pub(super) const SHORT_PATIENCE: Duration = Duration::from_secs(5);
 /// The patience of background work. It expires before the other nodes drop their idle views.
 pub(super) const LONG_PATIENCE: Duration = VIEW_IDLE.checked_div(2).expect("not zero");
-const OPEN_WITHOUT_REFRESH: CallKind = CallKind::Open(false);
+const OPEN: CallKind = CallKind::Open(true);
 
 pub(super) type Sums = BTreeMap<NodeId, RowSum>;
 
@@ -103,18 +103,15 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// Commits an entry, and waits until the nodes have applied it. With `refreshes`, each node
-    /// also verifies the files of its state, and empties its block cache, which could hide
-    /// corruption.
+    /// Commits an entry, and waits until the nodes have applied it.
     pub async fn open(
         host: &'a Arc<dyn Host>,
         nodes: Vec<NodeId>,
-        refreshes: bool,
         patience: Duration,
     ) -> Result<Self, Failure> {
         let index = host.propose(Command::COMPUTE_DIGEST).await?.index;
         let mut copies = Self::new(host, index, nodes, patience);
-        let answers = copies.ask(&copies.nodes, CallKind::Open(refreshes)).await;
+        let answers = copies.ask(&copies.nodes, OPEN).await;
         let views: Vec<_> = answers.into_values().filter_map(|answer| answer.opened).collect();
         let occurrences = |view: &OpenedView| views.iter().filter(|other| *other == view).count();
         let most_common = views.iter().max_by_key(|view| occurrences(view));
@@ -130,7 +127,7 @@ impl<'a> Copies<'a> {
         let nodes = vec![trusted, host.id()];
         let mut copies = Self::new(host, host.now().monotonic.as_millis(), nodes, SHORT_PATIENCE);
         copies.stale_views.extend(&copies.nodes);
-        let answer = copies.ask(&copies.nodes, OPEN_WITHOUT_REFRESH).await.remove(&trusted);
+        let answer = copies.ask(&copies.nodes, OPEN).await.remove(&trusted);
         let Some(opened) = answer.and_then(|answer| answer.opened) else {
             copies.end_trust_if_corrupt(trusted);
             return Err(copies.too_few());
@@ -155,7 +152,7 @@ impl<'a> Copies<'a> {
         self.stale_views.extend(&lost);
         // These nodes have used up their patience already, so each gets a single attempt.
         let usual_patience = std::mem::replace(&mut self.patience, Duration::ZERO);
-        let answers = self.ask(&lost, OPEN_WITHOUT_REFRESH).await;
+        let answers = self.ask(&lost, OPEN).await;
         self.patience = usual_patience;
         let own_id = self.host.id();
         for node in lost {

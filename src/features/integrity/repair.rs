@@ -240,10 +240,7 @@ impl Running {
 
         let mut copies = match trusted {
             Some(node) => Copies::open_trusted(host, node).await?,
-            None => {
-                let refreshes = false;
-                Copies::open(host, host.nodes(), refreshes, SHORT_PATIENCE).await?
-            }
+            None => Copies::open(host, host.nodes(), SHORT_PATIENCE).await?,
         };
         copies.add_stale().await;
         if trusted.is_none() {

@@ -218,10 +218,13 @@ impl Scrubber {
         position: ScrubPosition,
     ) -> Result<ScrubProgress, Failure> {
         let host = &self.host.clone();
-        // At the beginning, the nodes empty their block caches, which would hide corruption.
-        let is_beginning = position == ScrubPosition::default();
-        let mut copies = Copies::open(host, nodes, is_beginning, patience(&scrub)).await?;
+        let mut copies = Copies::open(host, nodes, patience(&scrub)).await?;
         copies.add_stale().await;
+        if position == ScrubPosition::default() {
+            // The block caches of the nodes would hide corruption.
+            copies.ask(&copies.nodes, CallKind::Refresh(true)).await;
+        }
+
         let position = match self.read_from(&copies, &mut scrub, position).await {
             // Corruption prevents this node from finding out what to read. It still leads, so no
             // other node can take over. The scrub ends, and reports all nodes as missed.

@@ -4,6 +4,7 @@
 //! | call | this node |
 //! |---|---|
 //! | `Open` | confirms that it has a view for the later calls |
+//! | `Refresh` | verifies its files, and empties its block cache |
 //! | `Sums` | hashes ranges of rows |
 //! | `Split` | proposes keys that divide a range |
 //! | `VerifyPack` | checks its copy of a *pack*, an object with the content of files |
@@ -39,16 +40,14 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
     let view = || health.lock().view(index, is_stale);
 
     match kind.ok_or_else(malformed)? {
-        CallKind::Open(refreshes) => {
+        CallKind::Open(_) => {
             if is_stale {
                 keep_stale_view(host, index)?;
             }
             // An error can be dropped here, because the next read reports the corruption.
             answer.opened = opened(&*view()?).ok();
-            if refreshes {
-                refresh_disk(host)?;
-            }
         }
+        CallKind::Refresh(_) => refresh_disk(host)?,
         CallKind::Sums(wanted) => {
             let view = view()?;
             let sums = wanted.ranges.iter().map(|range| sum_of(&*view, range, bytes_max));

@@ -81,7 +81,7 @@ pub fn is_lacking(failure: &Failure) -> bool {
 /// Keeps a node from dropping the view as idle. Returns the index of the view.
 pub async fn touch(host: &Arc<dyn Host>, node: NodeId, view: SourceView) -> Result<Index, Stop> {
     let (index, is_stale) = view.key();
-    let call = ScrubCall { index, is_stale, kind: Some(CallKind::Open(false)) };
+    let call = ScrubCall { index, is_stale, kind: Some(CallKind::Open(true)) };
     let answer =
         host.retry(PATIENCE, || host.call(node, call.clone())).await.map_err(Stop::Retry)?;
     let opened = match answer.opened {
