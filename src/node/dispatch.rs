@@ -77,10 +77,10 @@ impl Runtime for ServerRuntime {
         to: NodeId,
         urgent: bool,
         frame: Envelope,
-        offers: Option<SnapshotId>,
+        may_embed: Option<SnapshotId>,
     ) -> Result<(), Infallible> {
         let shared = &self.shared;
-        match offers {
+        match may_embed {
             Some(id) if shared.options.snapshots.embedded => {
                 shared.snapshots.send_embedded(shared, to, id, frame);
             }

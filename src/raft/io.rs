@@ -346,9 +346,8 @@ pub enum Output {
         urgent: bool,
         /// A serialized eraftpb.Message.
         bytes: Bytes,
-        /// The snapshot that the message offers. In mode `embedded` its parts are sent with the
-        /// message.
-        offers: Option<SnapshotId>,
+        /// The offered snapshot, if its parts are to be sent with the message in mode `embedded`.
+        may_embed: Option<SnapshotId>,
         /// See `PeerReport`.
         spare_disk_bytes: u64,
         sync_latency: Option<Duration>,

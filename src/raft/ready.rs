@@ -70,12 +70,12 @@ impl Core {
         for message in messages {
             let to = NodeId(message.to);
             let kind = message.get_msg_type();
-            let mut offers = None;
+            let mut may_embed = None;
             if kind == MessageType::MsgSnapshot {
                 let snapshot = message.get_snapshot();
                 assert!(snapshot.data.len() <= SNAPSHOT_REFERENCE_BYTES_MAX);
                 let index = snapshot.get_metadata().index;
-                offers = self.progress.note_offered(&mut self.cx, to, index);
+                may_embed = self.progress.note_offered(&mut self.cx, to, index);
             }
             let urgent = !matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
             let bytes = encode_message(&message);
@@ -83,7 +83,7 @@ impl Core {
                 to,
                 urgent,
                 bytes,
-                offers,
+                may_embed,
                 spare_disk_bytes: self.disk.spare_bytes,
                 sync_latency: self.sync_latency(),
                 needed_after: self.catch_up.announcement(&self.cx),

@@ -36,6 +36,9 @@ struct Receiver {
     heard_at: Option<Instant>,
     /// Whether the receiver has reported progress.
     is_pulling: bool,
+    /// Whether an offer has timed out since the receiver last reported the end of one. That offer
+    /// may still be on its way, if it embeds a snapshot and the link is slow.
+    has_timed_out: bool,
     /// After a failure, the receiver gets no offer before this time.
     paused_until: Instant,
     /// Length of the last pause.
@@ -87,7 +90,7 @@ impl SnapshotProgress {
     }
 
     /// Begins the receiver's lease, just before a MsgSnapshot is sent. Returns the offered
-    /// snapshot.
+    /// snapshot, if the message may embed it.
     pub fn note_offered(
         &mut self,
         cx: &mut Context,
@@ -98,14 +101,19 @@ impl SnapshotProgress {
         let id = offer.filter(|offer| offer.meta.index == index).map(|offer| offer.meta.id);
         slog::info!(cx.logger, "offered a snapshot"; "receiver" => to.0, "index" => index,
             "snapshot" => id.map(|id| id.to_string()));
-        self.receivers.entry(to).or_default().heard_at = Some(cx.now.instant);
+
+        let receiver = self.receivers.entry(to).or_default();
+        receiver.heard_at = Some(cx.now.instant);
+        // Further copies would queue behind the first, and delay the entries behind them for ever.
+        let may_embed = !receiver.has_timed_out;
+
         // A pin that names a snapshot changes only when the receiver reports, because the receiver
         // may still pull that snapshot.
         let is_pinned = self.pins.iter().any(|pin| pin.receiver == to && pin.snapshot.is_some());
         if let (Some(id), false) = (id, is_pinned) {
             self.set_pin(cx, to, index, (id, cx.config.node));
         }
-        id
+        id.filter(|_| may_embed)
     }
 
     /// Handles a receiver's report of progress with a snapshot that it pulls from `source`. The
@@ -133,6 +141,7 @@ impl SnapshotProgress {
         slog::info!(cx.logger, "a receiver reports the end of its snapshot"; "receiver" => from.0,
             "index" => index, "installed" => is_installed);
         let receiver = self.receivers.entry(from).or_default();
+        receiver.has_timed_out = false;
         if is_installed {
             receiver.pause = Duration::ZERO;
             receiver.paused_until = Instant::ZERO;
@@ -185,6 +194,7 @@ impl SnapshotProgress {
         let silent = self.receivers.iter().filter(|(_, peer)| peer.heard_at.is_some_and(is_silent));
         for node in silent.map(|(node, _)| *node).collect::<Vec<_>>() {
             slog::info!(cx.logger, "a receiver timed out"; "receiver" => node.0);
+            self.receivers.entry(node).or_default().has_timed_out = true;
             self.end_offer(cx, node, SnapshotStatus::Failure);
         }
         self.update_offers(cx);

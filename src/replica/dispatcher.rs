@@ -26,7 +26,7 @@ pub trait Runtime {
         to: NodeId,
         urgent: bool,
         frame: Envelope,
-        offers: Option<SnapshotId>,
+        may_embed: Option<SnapshotId>,
     ) -> Result<(), Self::Error>;
     fn log(&mut self, job: LogJob) -> Result<(), Self::Error>;
     fn apply(&mut self, job: ApplyJob) -> Result<(), Self::Error>;
@@ -92,7 +92,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
                 to,
                 urgent,
                 bytes,
-                offers,
+                may_embed,
                 spare_disk_bytes,
                 sync_latency,
                 needed_after,
@@ -107,7 +107,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
                     mark,
                     ..frame(envelope::Body::Raft(bytes))
                 };
-                runtime.send(to, urgent, frame, offers)
+                runtime.send(to, urgent, frame, may_embed)
             }
             Output::SendProgress { to, id, index, source, wants_new_offer } => {
                 let progress = frames::progress(id, index, source, wants_new_offer);

@@ -375,9 +375,9 @@ impl Runtime for SimulatedRuntime<'_> {
         to: NodeId,
         urgent: bool,
         mut frame: Envelope,
-        offers: Option<SnapshotId>,
+        may_embed: Option<SnapshotId>,
     ) -> Result<()> {
-        if let Some(id) = offers
+        if let Some(id) = may_embed
             && self.cluster.settings.embeds_snapshots
         {
             let snapshots = &self.cluster.machine_mut(self.node).alive().snapshots;

@@ -217,3 +217,16 @@ fn without_an_offer_snapshots_are_temporarily_unavailable() {
         assert_eq!(view.snapshot(0, 2), unavailable, "{index}");
     }
 }
+
+#[test]
+fn an_offer_that_is_repeated_after_a_timeout_embeds_nothing() {
+    let (mut leader, SnapshotMeta { index, .. }) = Tester::with_an_offer();
+    let embeds = |output: &Output| matches!(output, Output::Send { may_embed: Some(_), .. });
+
+    leader.ticks(ticks_in(config(1).lease) + 5);
+    assert_eq!((leader.take(embeds), leader.offers()), (0, 1));
+
+    leader.report(index, false);
+    leader.ticks(ticks_in(OFFER_PAUSE_MAX));
+    assert_eq!(leader.take(embeds), 1);
+}
