@@ -1,5 +1,6 @@
 //! Invariants, one per file. The checks only observe the nodes. They do not use the code under
-//! test, except for codecs and for `replay` and `accounting`, which apply the log with the real state machine.
+//! test, except for codecs and for `replay`, `accounting` and `yielding`, which apply the log with the
+//! real state machine.
 
 pub mod accounting;
 pub mod applied;
@@ -23,6 +24,7 @@ pub mod replay;
 pub mod resent;
 pub mod snapshots;
 pub mod transfers;
+pub mod yielding;
 
 #[cfg(test)]
 mod tests;
@@ -87,9 +89,14 @@ impl Checks {
 
     /// Records the state with which the cluster begins.
     pub fn founded(&mut self, state: &MemoryState) {
-        match accounting::Accounting::begin(state) {
-            Ok(accounting) => self.accounting = Some(accounting),
-            Err(error) => self.pending_violation = Some(format!("{error:#}")),
+        match (accounting::Accounting::begin(state), yielding::Yielding::begin(state)) {
+            (Ok(accounting), Ok(yielding)) => {
+                self.accounting = Some(accounting);
+                self.model.yielding = Some(yielding);
+            }
+            (Err(error), _) | (_, Err(error)) => {
+                self.pending_violation = Some(format!("{error:#}"))
+            }
         }
     }
 

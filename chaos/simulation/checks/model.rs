@@ -14,6 +14,7 @@ use ratoon_model::codec;
 use ratoon_model::kv::View;
 use ratoon_model::types::{Command, Committed, EncodedResponse, Failure, Index, Payload};
 
+use super::yielding::Yielding;
 use crate::cluster::{EPOCH_MS, changes, collection};
 use crate::model::draw::{Draw, is_about_collection};
 use crate::model::fields::{collection_in, decode_valid};
@@ -27,6 +28,8 @@ pub struct Model {
     /// Whether only the clients' collection is modelled. That is so when file or replication
     /// workloads change collections too; they have their own checks.
     pub is_limited_to_clients: bool,
+    /// `None` until the cluster is founded.
+    pub yielding: Option<Yielding>,
     reference: Reference,
     /// The model's response to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
@@ -38,6 +41,7 @@ impl Default for Model {
     fn default() -> Self {
         Model {
             is_limited_to_clients: false,
+            yielding: None,
             reference: Reference::new(EPOCH_MS),
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
@@ -48,14 +52,16 @@ impl Default for Model {
 impl Model {
     /// Applies the entries committed since the last call.
     pub fn follow(&mut self, entries: &[Committed]) -> Result<&Reference> {
-        for entry in &entries[self.answers.len()..] {
-            let answer = self.apply(entry).with_context(|| format!("entry {}", entry.index))?;
+        for (position, entry) in entries.iter().enumerate().skip(self.answers.len()) {
+            let answer = self
+                .apply(&entries[..position], entry)
+                .with_context(|| format!("entry {}", entry.index))?;
             self.answers.push(answer);
         }
         Ok(&self.reference)
     }
 
-    fn apply(&mut self, entry: &Committed) -> Result<Option<Answer>> {
+    fn apply(&mut self, earlier: &[Committed], entry: &Committed) -> Result<Option<Answer>> {
         ensure!(entry.index == self.reference.index() + 1, "the model lacks the previous entry");
         let (Payload::Command(bytes) | Payload::ConfChange { context: bytes, .. }) = &entry.payload
         else {
@@ -87,6 +93,16 @@ impl Model {
         if self.is_limited_to_clients && is_of_others(&request.command) {
             self.reference.skip(time.as_millis());
             return Ok(None);
+        }
+
+        if let Command::Expire(expire) = &request.command
+            && let Some(yielding) = &mut self.yielding
+            && self.reference.may_any_tag_yield()
+        {
+            let tags = yielding.after(earlier, expire.lacks_space)?.into_iter();
+            self.reference.yielding = tags.map(|tag| (tag.collection_id.0, tag.name)).collect();
+        } else {
+            self.reference.yielding.clear();
         }
         let answer = self.reference.apply(time.as_millis(), &request);
         Ok(is_modelled(&request.command).then_some(answer))

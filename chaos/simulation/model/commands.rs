@@ -145,6 +145,7 @@ impl Reference {
                 self.drop_tag(&collection_in(&drop.collection), &name_of(&drop.tag))
             }
             Command::Expire(_) => {
+                self.remove_yielding_tags();
                 self.expire_tags();
                 Ok(Prediction::Done)
             }
@@ -571,6 +572,29 @@ impl Reference {
         }
         self.collection(collection)?.tags.remove(name);
         Ok(Prediction::Done)
+    }
+
+    /// Only a temporary tag may yield, and only if it retains more than the history does.
+    fn may_yield(&self, name: &Name, tag: &Tag) -> bool {
+        let is_past = |(_, era): (u64, &Era)| era.layer == tag.layer && tag.index < era.gc_horizon;
+        name.is_temporary_tag() && self.eras().any(is_past)
+    }
+
+    pub fn may_any_tag_yield(&self) -> bool {
+        let mut tags = self.collections.values().flat_map(|collection| &collection.tags);
+        tags.any(|(name, tag)| self.may_yield(name, tag))
+    }
+
+    /// Keeps a tag that must not yield, so that the model then differs from the state.
+    fn remove_yielding_tags(&mut self) {
+        for (id, name) in std::mem::take(&mut self.yielding) {
+            let tag = self.collections.get(&id).and_then(|collection| collection.tags.get(&name));
+            if tag.is_some_and(|tag| self.may_yield(&name, tag))
+                && let Some(collection) = self.collections.get_mut(&id)
+            {
+                collection.tags.remove(&name);
+            }
+        }
     }
 
     /// Removes the expired tags among those with the earliest deadlines.

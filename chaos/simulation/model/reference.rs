@@ -212,6 +212,8 @@ pub struct Reference {
     pub access_tokens: BTreeSet<(Name, TokenId)>,
     /// The client whose command is being executed.
     pub sender: Option<Name>,
+    /// The tags that yield if the command is an `Expire`, by the id of their collection.
+    pub yielding: BTreeSet<(u64, Name)>,
 }
 
 /// What a read sees: an era up to an index.
@@ -367,6 +369,7 @@ impl Reference {
             keyed: BTreeMap::new(),
             access_tokens: BTreeSet::new(),
             sender: None,
+            yielding: BTreeSet::new(),
             clients: BTreeMap::from([(first.name.clone(), first)]),
         }
     }

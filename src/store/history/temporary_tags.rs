@@ -18,8 +18,8 @@ use crate::transaction::hooks::{Features, Shortage};
 const TAG_COST_BYTES: u64 = 256;
 
 pub struct TemporaryTag {
-    collection_id: CollectionId,
-    name: Name,
+    pub collection_id: CollectionId,
+    pub name: Name,
     row: Tag,
 }
 

@@ -41,7 +41,12 @@ fn some_key(random: &mut Random) -> Bytes {
 }
 
 fn settings(random: &mut Random) -> SettingsChange {
-    SettingsChange { history_ms: Some(*random.pick(&[0, 0, 10_000])), ..SettingsChange::default() }
+    SettingsChange {
+        history_ms: Some(*random.pick(&[0, 0, 10_000])),
+        // A collection that a restore drops keeps its files for this long.
+        undo_ms: Some(60_000),
+        ..SettingsChange::default()
+    }
 }
 
 impl Files {
