@@ -38,7 +38,7 @@ SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
 LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
 LIBRARY_TESTS := --test library --example sqlite --example directory
-FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
+FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft-0-9,ratoon-snapshot/openraft-0-10,ratoon-snapshot/azure,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
 
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
 
@@ -99,8 +99,12 @@ test-simulation: prepare
 	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --lib --test campaigns --run-ignored only
 
 library:
-	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-fail-fast -- --include-ignored
+	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-fail-fast -- --include-ignored --skip servers::
 	cargo test $(FLAGS) $(LIBRARY) --doc
+
+# The tests in Python start the servers, and call this.
+library-servers:
+	cargo test $(FLAGS) $(LIBRARY) --test library -- --ignored servers::$(ARGS)
 
 # Installs and builds everything that the tests of CI run.
 test-build: wheel faulty
@@ -194,6 +198,10 @@ reference: prepare ## Generate the reference pages, and the outputs in the tour 
 
 bench: prepare ## Run a benchmark: BENCH=writes, join, bad_links, s3, clones, scale or library. Arguments: ARGS=--help.
 	cargo bench --locked $(if $(filter library,$(BENCH)),$(LIBRARY),--package ratoon) --bench $(or $(BENCH),writes) -- $(ARGS)
+
+bench-library: ## Measure what changed files cost with the snapshot library, beside rsync.
+	@.ci/prepare rsync
+	cargo bench --locked --package ratoon-snapshot --features testing-quic --bench library -- deltas $(ARGS)
 
 bench-peers: binary ## Measure over an emulated link, beside etcd, NATS and Vault: BENCH=joins, ranges or slow_quorum.
 	$(BUILD) --package ratoon-harness --example link

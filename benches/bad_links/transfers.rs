@@ -12,7 +12,7 @@ use ratoon_harness::{Addresses, ClusterOptions, Launcher, NodeNumber, Role};
 use ratoon_model::limits::MIB;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Failure, Name};
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 use tempfile::TempDir;
 use tokio::time::sleep;
 

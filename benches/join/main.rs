@@ -17,7 +17,7 @@ use ratoon_harness::Role;
 use ratoon_harness::measure::{self, Copied};
 use ratoon_model::limits::{KIB, MIB};
 use ratoon_model::proto::v1;
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 use serde::Serialize;
 use support::arguments::Common;
 use support::cluster::{self, Cluster};

@@ -20,6 +20,7 @@ pub use launcher::{Launcher, Outcome, PROFILE, own_program};
 pub use net::{Channel, Net, NetTotals, overflowed_datagrams};
 pub use node::{Addresses, Exit, Node, NodeNumber, POLL_INTERVAL, group_watchdog, watchdog};
 pub use ports::Ports;
-pub use ratoon_snapshot::testing::{tcp::TcpProxy, udp as proxy};
+pub use ratoon_snapshot_io::testing::tcp::TcpProxy;
+pub use ratoon_snapshot_io::testing::udp as proxy;
 pub use small_disk::SmallDisk;
 pub use temporary::TemporaryDirectory;

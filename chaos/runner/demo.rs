@@ -12,7 +12,7 @@ use ratoon_core::replica::Method;
 use ratoon_harness::measure::shown;
 use ratoon_harness::{NodeNumber, Role};
 use ratoon_model::limits::MIB;
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 
 use super::audit::wait_for_pins;
 use super::checks::Minimum;

@@ -14,7 +14,7 @@ use ratoon_harness::files::directory_bytes;
 use ratoon_harness::measure::{memory, shown};
 use ratoon_harness::{Net, NodeNumber, overflowed_datagrams};
 use ratoon_model::proto::v1;
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 use serde::{Deserialize, Serialize};
 use tokio_util::task::AbortOnDropHandle;
 

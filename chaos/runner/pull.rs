@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use ratoon_harness::{NodeNumber, POLL_INTERVAL};
 use ratoon_model::proto::v1;
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 
 use super::cluster::ChaosCluster;
 use super::monitor::Transfer;

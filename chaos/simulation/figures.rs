@@ -164,6 +164,7 @@ figures! {
     Rare parts_reused "parts reused",
     /// Incomplete parts reused from another staged snapshot.
     Rare parts_adopted "partial parts reused",
+    Rare parts_patched "parts patched from similar files",
     /// Stored snapshots quarantined during a pull.
     Rare lost_while_served "snapshots lost while served",
     /// Stored snapshots that their source found to be corrupt.

@@ -11,7 +11,7 @@ use ratoon_core::replica::{Method, RangeOptions};
 use ratoon_core::store::StepSizes;
 use ratoon_history::random::Random;
 use ratoon_model::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN};
-use ratoon_snapshot::store::PinPolicy;
+use ratoon_snapshot_io::store::PinPolicy;
 
 /// Bytes of ballast, so that one part has several chunks.
 pub const BALLAST_BYTES: usize = 5 << 19;

@@ -1,7 +1,7 @@
 //! The limits of the API, and those of snapshots on which other parts of a node rely.
 
 pub use ratoon_api::limits::*;
-pub use ratoon_snapshot::limits::{
+pub use ratoon_snapshot_proto::limits::{
     BITMAP_BYTES_INTERVAL, CHUNK_BYTES_DEFAULT, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN,
     DISK_RESERVE_BYTES_DEFAULT, DISK_RETRY_PAUSE, EMBEDDED_BYTES_MAX,
     FRAME_BYTES_MAX as BULK_FRAME_BYTES_MAX, MANIFEST_PARTS_MAX,
@@ -15,8 +15,8 @@ pub const BULK_BI_STREAMS_MAX: u32 = 4 * PULL_STREAMS_MAX as u32;
 
 const _: () = assert!(EMBEDDED_BYTES_MAX + 2 * MIB <= RAFT_FRAME_BYTES_MAX);
 const _: () = assert!(PULL_STREAMS_MAX + PACK_FETCHES_MAX < BULK_BI_STREAMS_MAX as usize);
-const _: () = assert!(BULK_RATE_MIN == ratoon_snapshot::limits::RATE_MIN);
-const _: () = assert!(ADDRESS_BYTES_MAX <= ratoon_snapshot::limits::ADDRESS_BYTES_MAX);
+const _: () = assert!(BULK_RATE_MIN == ratoon_snapshot_proto::limits::RATE_MIN);
+const _: () = assert!(ADDRESS_BYTES_MAX <= ratoon_snapshot_proto::limits::ADDRESS_BYTES_MAX);
 
 pub const EVENTS_MAX: usize = 100;
 

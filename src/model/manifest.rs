@@ -1,11 +1,11 @@
-//! What ratoon's snapshots are, in the terms of `ratoon_snapshot`: the files of a RocksDB checkpoint,
+//! What ratoon's snapshots are, in the terms of `ratoon_snapshot_proto`: the files of a RocksDB checkpoint,
 //! with the membership as their metadata.
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_snapshot::SnapshotReference;
-use ratoon_snapshot::manifest::{Manifest, ManifestError};
-use ratoon_snapshot::proto::receiver::ReceiverOptions;
+use ratoon_snapshot_proto::SnapshotReference;
+use ratoon_snapshot_proto::manifest::{Manifest, ManifestError};
+use ratoon_snapshot_proto::receiver::ReceiverOptions;
 
 use crate::proto::internal::v1 as wire;
 use crate::types::{ClusterId, ConfState, NodeId};
@@ -17,8 +17,8 @@ pub fn receiver_options(receiver: NodeId, cluster: ClusterId, seed: u64) -> Rece
     ReceiverOptions { check_manifest: check, ..options }
 }
 
-pub fn cluster_id(cluster: ClusterId) -> ratoon_snapshot::ClusterId {
-    ratoon_snapshot::ClusterId(cluster.0)
+pub fn cluster_id(cluster: ClusterId) -> ratoon_snapshot_proto::ClusterId {
+    ratoon_snapshot_proto::ClusterId(cluster.0)
 }
 
 pub fn metadata(conf_state: &ConfState) -> Bytes {
@@ -32,7 +32,7 @@ pub fn conf_state(manifest: &Manifest) -> Result<ConfState, ManifestError> {
     ConfState::try_from(message).map_err(|e| malformed(&e))
 }
 
-/// Checks the rules that a manifest must meet in addition to the rules of `ratoon_snapshot`.
+/// Checks the rules that a manifest must meet in addition to the rules of `ratoon_snapshot_proto`.
 pub fn check(manifest: &Manifest) -> Result<(), ManifestError> {
     if manifest.index == 0 {
         return Err(ManifestError::Malformed("its index is 0".to_owned()));
@@ -79,8 +79,8 @@ pub fn is_part_name(name: &str) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use ratoon_snapshot::manifest::encode_manifest;
-    use ratoon_snapshot::proto::sample::Content;
+    use ratoon_snapshot_proto::manifest::encode_manifest;
+    use ratoon_snapshot_proto::sample::Content;
 
     use super::*;
 

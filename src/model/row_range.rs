@@ -93,6 +93,6 @@ impl SourceView {
     }
 
     pub fn snapshot_id(self) -> SnapshotId {
-        ratoon_snapshot::Digest::of(format!("key ranges at index {}", self.index).as_bytes())
+        ratoon_snapshot_proto::Digest::of(format!("key ranges at index {}", self.index).as_bytes())
     }
 }

@@ -16,9 +16,7 @@ use quinn::{
 };
 use ratoon_api::limits::{KIB, MIB};
 use ratoon_model::limits;
-use ratoon_snapshot::transport::quic::congestion::{
-    self, ACK_EVERY_PACKETS, ACK_EVERY_PACKETS_MAX,
-};
+use ratoon_snapshot_io::congestion::{self, ACK_EVERY_PACKETS, ACK_EVERY_PACKETS_MAX};
 use slog::{Logger, info};
 use socket2::{Domain, Protocol, Socket, Type};
 

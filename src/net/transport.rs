@@ -1,19 +1,15 @@
-//! Our connections and streams as a transport of `ratoon_snapshot`.
+//! Our connections and streams as a transport of `ratoon_snapshot_io`.
 
 use std::io;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ratoon_snapshot::transport::{self, Stream};
+use ratoon_snapshot_io::transport::{self, Stream};
 
 use super::{Connection, RecvStream, SendStream};
 
 #[async_trait]
 impl transport::Connection for Connection {
-    fn peer(&self) -> u64 {
-        Connection::peer(self).0
-    }
-
     async fn open(&self) -> io::Result<Stream> {
         let (send, receive) = self.open_bi().await.map_err(io::Error::other)?;
         Ok((Box::new(send), Box::new(receive)))

@@ -12,8 +12,7 @@ use ratoon_model::codec::peer::encode_envelope;
 use ratoon_model::proto::internal::v1::Envelope;
 use ratoon_model::types::{Failure, Index, Node, NodeId, SnapshotId};
 use ratoon_raft::{Answer, Core, RaftStatus, RequestId};
-use ratoon_snapshot::SnapshotOffer;
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::{SnapshotOffer, receiver};
 
 use super::calls;
 use super::peers::Class;

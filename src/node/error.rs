@@ -7,7 +7,7 @@ use ratoon_model::storage::StorageError;
 use ratoon_model::types::Failure;
 use ratoon_net::NetError;
 use ratoon_raft::Halt;
-use ratoon_snapshot::store::StoreError;
+use ratoon_snapshot_io::store::StoreError;
 use thiserror::Error;
 
 /// Why a node failed to start, or had to stop.

@@ -23,7 +23,7 @@ use ratoon_model::types::{
     BackupTraffic, Code, CommitTime, Consistency, Failure, Index, Keyring, NodeId, Now, Role,
 };
 use ratoon_raft::{Answer, ClientRequest, Input, Route};
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::receiver;
 use ratoon_storage::objects::{Encrypted, Store};
 use slog::Logger;
 

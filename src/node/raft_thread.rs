@@ -11,7 +11,6 @@ use std::time::Duration;
 use ratoon_core::replica::Dispatcher;
 use ratoon_model::storage::Generations;
 use ratoon_raft::{Core, Halt, Input};
-use ratoon_snapshot::store::DiskSnapshotStore;
 use tokio::time::{Instant, sleep_until};
 
 use super::dispatch::ServerRuntime;
@@ -21,7 +20,7 @@ use super::storage::NodeStorage;
 
 pub(super) struct RaftThread {
     pub core: Core,
-    pub dispatcher: Dispatcher<NodeStorage, DiskSnapshotStore>,
+    pub dispatcher: Dispatcher<NodeStorage>,
     pub runtime: ServerRuntime,
     pub clock: Clock,
     pub tick: Duration,

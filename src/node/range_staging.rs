@@ -9,7 +9,7 @@ use std::{fs, io};
 use ratoon_model::kv::{Batch, KvError, StoreFault, View};
 use ratoon_model::proto::internal::v1::RangePullRecord;
 use ratoon_model::storage::{RangeStaging, StagedState, StateStorage, StorageError};
-use ratoon_snapshot::store::{Staging, StoreError};
+use ratoon_snapshot_io::store::Staging;
 use ratoon_storage::StateDb;
 
 use super::Handle;
@@ -90,7 +90,7 @@ impl StagedState for Staged {
             attempted: "staging a state".to_owned(),
             cause: error.to_string(),
             fault: match error {
-                StoreError::DiskFull { .. } => StoreFault::DiskFull,
+                _ if error.is_disk_full() => StoreFault::DiskFull,
                 _ => StoreFault::Other,
             },
         })

@@ -16,7 +16,7 @@ use ratoon_model::proto::v1::ClusterEvent;
 use ratoon_model::storage::{Generations, RangeStaging, StagedState, StateStorage, StorageError};
 use ratoon_model::types::Failure;
 use ratoon_raft::Condition;
-use ratoon_snapshot::store::SnapshotStore;
+use ratoon_snapshot_io::store::Catalog;
 use ratoon_storage::{RaftLog, StateDb};
 
 use super::Handle;
@@ -83,8 +83,8 @@ impl Disk for Handle {
         &self.shared.storage.log
     }
 
-    fn snapshots(&self) -> &dyn SnapshotStore {
-        &*self.shared.snapshots.store
+    fn snapshots(&self) -> &Catalog {
+        &self.shared.snapshots.store
     }
 
     fn range_staging(&self) -> &dyn RangeStaging {

@@ -33,14 +33,14 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, NodeId, SnapshotId, UnixTime};
 use ratoon_net::Identity;
 use ratoon_raft::{self, Input, Offer};
-use ratoon_snapshot::manifest::Part;
-use ratoon_snapshot::proto::receiver::{self, Event, ReceiverOptions};
-use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
-use ratoon_snapshot::store::{
-    BuildOptions, DigestCache, DiskSnapshotStore, PinPolicy, Snapshot, SnapshotMeta, SnapshotStore,
-    Staging, StagingOptions, StoreError, link_parts,
+use ratoon_snapshot_io::runtime::{ReceiverHandle, ReceiverParts, SenderHandle};
+use ratoon_snapshot_io::store::{
+    BuildOptions, DigestCache, PinPolicy, Snapshot, SnapshotManager, SnapshotMeta, Staging,
+    StagingOptions, StoreError, link_parts,
 };
-use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_snapshot_proto::manifest::Part;
+use ratoon_snapshot_proto::receiver::{self, Event, ReceiverOptions};
+use ratoon_snapshot_proto::{SnapshotOffer, TransferState, TransferStatus};
 use ratoon_storage::checkpoint::{build_manifest, live_file};
 use ratoon_storage::{JoinRecords, StateDb, free_bytes};
 use slog::Logger;
@@ -76,9 +76,9 @@ pub struct Options {
 pub(super) struct Snapshots {
     options: Options,
     logger: Logger,
-    pub replica: Arc<replica::Snapshots<NodeStorage, DiskSnapshotStore>>,
+    pub replica: Arc<replica::Snapshots<NodeStorage>>,
     live: Arc<Live<StateDb>>,
-    pub store: Arc<DiskSnapshotStore>,
+    pub store: Arc<SnapshotManager>,
     pub records: JoinRecords,
     pub transport: Arc<Transport>,
     receiver: ReceiverHandle,
@@ -113,7 +113,7 @@ impl Snapshots {
 
         let staging = Staging::open(&storage.data.incoming(), staging_options, logger.clone())?;
         let store =
-            DiskSnapshotStore::open(&storage.data.snapshots(), staging, policy, logger.clone())?;
+            SnapshotManager::open(&storage.data.snapshots(), staging, policy, logger.clone())?;
         let store = Arc::new(store);
         if !store.staging().ids().is_empty() {
             live.transfer.note_staged_files();
@@ -134,20 +134,17 @@ impl Snapshots {
         let parts = ReceiverParts {
             connector: transport.clone(),
             limiter: transport.receiving.clone(),
-            staging: store.staging().clone(),
-            store: store.clone(),
-            local_files,
-            logger: logger.clone(),
+            snapshots: store.clone(),
+            state: local_files,
         };
-        let (receiver, events) = ReceiverHandle::start(receiver_options, parts)
-            .map_err(|error| NodeError::Thread("bulk disk", error.to_string()))?;
+        let (receiver, events) = ReceiverHandle::start(receiver_options, parts);
 
-        let sender = SenderHandle::start(store.clone(), transport.sending.clone(), logger.clone());
+        let sender = SenderHandle::start(store.catalog().clone(), transport.sending.clone());
         let replica = Arc::new(replica::Snapshots::new(
             (identity.cluster(), identity.node()),
             Arc::new(storage.clone()),
             live.clone(),
-            store.clone(),
+            store.catalog().clone(),
             logger.clone(),
         ));
         let offer = replica.newest();
@@ -440,7 +437,7 @@ fn prepare(shared: &Shared, id: SnapshotId) -> Result<u64, PrepareError> {
     prepared
 }
 
-fn adopt_files(store: &DiskSnapshotStore, id: SnapshotId) -> Result<Snapshot, StoreError> {
+fn adopt_files(store: &SnapshotManager, id: SnapshotId) -> Result<Snapshot, StoreError> {
     // A process that crashed before the install may have stored it. Only the staged files were
     // verified since.
     remove_if_stored(store, id)?;
@@ -465,7 +462,7 @@ fn adopt_state(shared: &Shared, db: &StateDb) -> Result<Snapshot, PrepareError> 
     adopted.map_err(of_store)
 }
 
-fn remove_if_stored(store: &DiskSnapshotStore, id: SnapshotId) -> Result<(), StoreError> {
+fn remove_if_stored(store: &SnapshotManager, id: SnapshotId) -> Result<(), StoreError> {
     match store.remove(id) {
         Err(StoreError::Unknown(_)) => Ok(()),
         removed => removed,
@@ -482,7 +479,8 @@ fn open_generation(
         .and_then(|()| std::fs::create_dir(&directory))
         .map_err(|error| PrepareError::Local(format!("{}: {error}", directory.display())))?;
     fault::point(Point::PrepareDirectoryMade);
-    link_parts(snapshot.directory(), snapshot.manifest(), &directory, is_immutable)
+    let stored = snapshot.directory().expect("the store is on disk");
+    link_parts(stored, snapshot.manifest(), &directory, is_immutable)
         .map_err(|error| PrepareError::Local(error.to_string()))?;
 
     let opened = StateDb::open(&directory, &shared.databases, &shared.options.storage);
@@ -498,12 +496,13 @@ fn open_generation(
 
 fn of_store(error: StoreError) -> PrepareError {
     let reason = error.to_string();
-    match error {
+    match &error {
         // The pull has ended, and its files are gone.
         StoreError::Io { cause, .. } if cause.kind() == io::ErrorKind::NotFound => {
             PrepareError::Unusable(reason)
         }
-        StoreError::Io { .. } | StoreError::DiskFull { .. } => PrepareError::Local(reason),
+        StoreError::Io { .. } => PrepareError::Local(reason),
+        _ if error.is_disk_full() => PrepareError::Local(reason),
         _ => PrepareError::Unusable(reason),
     }
 }

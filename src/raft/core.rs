@@ -14,7 +14,7 @@ use ratoon_model::log::{LogEntry, LogStore};
 use ratoon_model::types::{
     CommitTime, ConfState, Index, Instant, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
 };
-use ratoon_snapshot::{EmbeddedSnapshot, SnapshotSource};
+use ratoon_snapshot_proto::{EmbeddedSnapshot, SnapshotSource};
 use slog::Logger;
 
 use super::applying::Applying;

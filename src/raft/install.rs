@@ -9,7 +9,7 @@ use raft::{Ready, StateRole};
 use ratoon_model::log::{HardState, InstallPlan, LogStart};
 use ratoon_model::manifest;
 use ratoon_model::types::{Index, NodeId, SnapshotId};
-use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
+use ratoon_snapshot_proto::{EmbeddedSnapshot, SnapshotOffer};
 
 use super::context::Context;
 use super::wire::{conf_state_from_raft, conf_state_to_raft};

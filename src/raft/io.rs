@@ -12,8 +12,8 @@ use ratoon_model::types::{
     Code, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, MembershipChange,
     Name, Node, NodeId, Pin, Role, SnapshotId, Term, UnixTime,
 };
-use ratoon_snapshot::manifest::Manifest;
-use ratoon_snapshot::{EmbeddedSnapshot, SnapshotOffer};
+use ratoon_snapshot_proto::manifest::Manifest;
+use ratoon_snapshot_proto::{EmbeddedSnapshot, SnapshotOffer};
 
 /// A client whose permissions a node has checked.
 #[derive(Clone, PartialEq, Eq, Debug)]

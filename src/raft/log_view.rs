@@ -16,7 +16,7 @@ use ratoon_model::kv::StoreFault;
 use ratoon_model::log::{HardState, LogEntry, LogError, LogStart, LogStore};
 use ratoon_model::manifest;
 use ratoon_model::types::{ClusterId, ConfState, Index, NodeId};
-use ratoon_snapshot::{SnapshotReference, SnapshotSource};
+use ratoon_snapshot_proto::{SnapshotReference, SnapshotSource};
 
 use super::Offer;
 use super::wire::{conf_state_to_raft, decode_entry};

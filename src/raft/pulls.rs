@@ -1,9 +1,10 @@
 //! Reports about the pull of a snapshot to the Raft core.
 
-use crate::{Input, SnapshotMeta};
 use ratoon_model::types::NodeId;
-use ratoon_snapshot::TransferStatus;
-use ratoon_snapshot::proto::receiver::Event;
+use ratoon_snapshot_proto::TransferStatus;
+use ratoon_snapshot_proto::receiver::Event;
+
+use crate::{Input, SnapshotMeta};
 
 impl From<Event> for Input {
     fn from(event: Event) -> Input {

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 
 fn arm(plan: Plan) {
     fault::arm(move |point| carry_out(&plan, point));
-    ratoon_snapshot::failpoints::arm(|name| {
+    ratoon_snapshot_io::failpoints::arm(|name| {
         let point = Point::ALL.iter().find(|point| point.name() == name);
         fault::fail(*point.expect("a test checks that all are listed"))
     });

@@ -7,9 +7,7 @@ use ratoon_model::proto::internal::v1::{Envelope, envelope};
 use ratoon_model::storage::Storage;
 use ratoon_model::types::{Failure, Index, Node, NodeId, Now, SnapshotId};
 use ratoon_raft::{Answer, Output, RaftStatus, RequestId};
-use ratoon_snapshot::SnapshotOffer;
-use ratoon_snapshot::proto::receiver;
-use ratoon_snapshot::store::SnapshotStore;
+use ratoon_snapshot_proto::{SnapshotOffer, receiver};
 
 use super::calls::Forwarding;
 use super::{AddressBook, ApplyJob, LogJob, Method, RangeOptions, Snapshots, Task, frames};
@@ -55,15 +53,15 @@ pub trait Runtime {
     fn status_changed(&mut self, raft_status: RaftStatus) -> Result<(), Self::Error>;
 }
 
-pub struct Dispatcher<S: Storage, T: ?Sized> {
-    snapshots: Arc<Snapshots<S, T>>,
+pub struct Dispatcher<S: Storage> {
+    snapshots: Arc<Snapshots<S>>,
     addresses: Arc<AddressBook>,
     ranges: RangeOptions,
 }
 
-impl<S: Storage, T: SnapshotStore + ?Sized> Dispatcher<S, T> {
+impl<S: Storage> Dispatcher<S> {
     pub fn new(
-        snapshots: Arc<Snapshots<S, T>>,
+        snapshots: Arc<Snapshots<S>>,
         addresses: Arc<AddressBook>,
         ranges: RangeOptions,
     ) -> Self {

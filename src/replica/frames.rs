@@ -7,7 +7,7 @@ use ratoon_model::codec::DecodeError;
 use ratoon_model::proto::internal::v1::{Envelope, PullProgress, SnapshotReport, envelope};
 use ratoon_model::types::{Index, NodeId, SnapshotId, UnixTime};
 use ratoon_raft::{Input, PeerReport};
-use ratoon_snapshot::EmbeddedSnapshot;
+use ratoon_snapshot_proto::EmbeddedSnapshot;
 
 use crate::health::Health;
 
@@ -65,5 +65,5 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
 fn snapshot_id(bytes: &[u8]) -> Result<SnapshotId, DecodeError> {
     let bytes = <[u8; 32]>::try_from(bytes)
         .map_err(|_| DecodeError::malformed("snapshot id", "it does not have 32 bytes"))?;
-    Ok(ratoon_snapshot::Digest(bytes))
+    Ok(ratoon_snapshot_proto::Digest(bytes))
 }

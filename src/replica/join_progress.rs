@@ -11,8 +11,7 @@ use std::time::Duration;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, NodeStatus, Transfer};
 use ratoon_model::types::{Instant, Node, NodeId, Now, Pin, ShownDuration, UnixTime};
-use ratoon_snapshot::TransferState;
-use ratoon_snapshot::proto::{PullCounters, RateMeter};
+use ratoon_snapshot_proto::{PullCounters, RateMeter, TransferState};
 use ratoon_store::{StateError, read};
 
 /// The packs that this node has fetched to join.

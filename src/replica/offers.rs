@@ -10,7 +10,7 @@ use ratoon_model::proto::internal::v1::{EmbeddedSnapshot, Envelope};
 use ratoon_model::storage::{Generations, StateStorage, Storage, StorageError};
 use ratoon_model::types::{ClusterId, Index, Instant, NodeId, Pin, SnapshotId};
 use ratoon_raft::{Offer, SnapshotMeta};
-use ratoon_snapshot::store::{Retained, SnapshotStore, StoreError};
+use ratoon_snapshot_io::store::{Catalog, Retained, StoreError};
 use ratoon_store::{StateError, load_supported};
 use slog::{Logger, debug, info};
 
@@ -27,23 +27,23 @@ pub enum PrepareError {
     Unsupported(StateError),
 }
 
-pub struct Snapshots<S: Storage, T: ?Sized> {
+pub struct Snapshots<S: Storage> {
     node: NodeId,
     cluster: ClusterId,
     storage: Arc<S>,
     pub(super) live: Arc<Live<S::State>>,
-    store: Arc<T>,
+    store: Arc<Catalog>,
     logger: Logger,
     /// Receivers that have a pin in the store.
     pinned: Mutex<BTreeSet<NodeId>>,
 }
 
-impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
+impl<S: Storage> Snapshots<S> {
     pub fn new(
         (cluster, node): (ClusterId, NodeId),
         storage: Arc<S>,
         live: Arc<Live<S::State>>,
-        store: Arc<T>,
+        store: Arc<Catalog>,
         logger: Logger,
     ) -> Self {
         Snapshots { node, cluster, storage, live, store, logger, pinned: Mutex::default() }
@@ -69,7 +69,7 @@ impl<S: Storage, T: SnapshotStore + ?Sized> Snapshots<S, T> {
 
     /// Adds a stored snapshot to the frame that offers it. Fails if it is too large.
     pub fn embed(&self, id: SnapshotId, frame: &mut Envelope) -> Result<(), StoreError> {
-        let ratoon_snapshot::EmbeddedSnapshot { manifest, parts } = self.store.embed(id)?;
+        let ratoon_snapshot_proto::EmbeddedSnapshot { manifest, parts } = self.store.embed(id)?;
         frame.embedded = Some(EmbeddedSnapshot { manifest, parts });
         Ok(())
     }

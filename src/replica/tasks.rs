@@ -4,7 +4,6 @@ use ratoon_model::log::{LogError, LogStore};
 use ratoon_model::storage::{Generations, Storage};
 use ratoon_model::types::{Index, Instant, SnapshotId};
 use ratoon_raft::Input;
-use ratoon_snapshot::store::SnapshotStore;
 
 use super::flushes::{flush_beyond, flush_deletions};
 use super::{Live, ReplicaError, Snapshots};
@@ -35,11 +34,11 @@ pub enum Task {
 
 impl Task {
     /// Runs the task. An error halts the node.
-    pub fn run<S: Storage, T: SnapshotStore + ?Sized>(
+    pub fn run<S: Storage>(
         &self,
         storage: &S,
         live: &Live<S::State>,
-        snapshots: &Snapshots<S, T>,
+        snapshots: &Snapshots<S>,
         now: Instant,
     ) -> Result<Option<Input>, ReplicaError> {
         match *self {

@@ -26,8 +26,8 @@ use ratoon_model::proto::v1::Transfer;
 use ratoon_model::storage::StagedState;
 use ratoon_model::types::SnapshotId;
 use ratoon_raft::SnapshotMeta;
-use ratoon_snapshot::proto::receiver::Event;
-use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_snapshot_proto::receiver::Event;
+use ratoon_snapshot_proto::{SnapshotOffer, TransferState, TransferStatus};
 
 /// A state is worth comparing if the snapshot is at most this many times larger.
 const GROWTH_MAX: u64 = 4;

@@ -2,47 +2,28 @@
 #![cfg_attr(feature = "byte-stream", doc = include_str!("README.md"))]
 #![cfg_attr(not(feature = "byte-stream"), doc = "Out-of-band snapshots for Raft.")]
 #![warn(missing_docs, missing_debug_implementations, clippy::missing_errors_doc)]
-// Some helpers are used only by one feature.
-#![cfg_attr(not(feature = "tokio"), allow(dead_code))]
 
-#[cfg(feature = "tokio")]
 mod config;
-#[cfg(feature = "failpoints")]
-pub mod failpoints;
-#[cfg(not(feature = "failpoints"))]
-mod failpoints;
-mod id;
-mod instant;
-pub mod limits;
-pub mod manifest;
-#[cfg(feature = "object-store")]
-pub mod objects;
 mod offer;
-#[cfg(feature = "openraft")]
+#[cfg(any(feature = "openraft-0-9", feature = "openraft-0-10"))]
 pub mod openraft;
-pub mod proto;
-mod protobuf;
+mod progress;
 #[cfg(feature = "raft-rs")]
 pub mod raft_rs;
-#[cfg(feature = "tokio")]
-pub mod runtime;
-mod status;
 pub mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
-#[cfg(feature = "tokio")]
 mod transfers;
-#[cfg(feature = "tokio")]
 pub mod transport;
 
-pub use id::{ClusterId, Digest, Index, NodeId, ParseDigestError, SnapshotId, Term};
-pub use instant::{Instant, UnixTime};
-pub use offer::{EmbeddedSnapshot, SnapshotOffer, SnapshotReference, SnapshotSource};
-pub use status::{FailureKind, TransferState, TransferStatus};
-pub use store::{DiskSnapshotStore, Snapshot, SnapshotStore, StoreError};
-#[cfg(feature = "tokio")]
-pub use {
-    config::{Config, TransferMode},
+pub use config::{Config, RestoreMode, TransferMode, node_id};
+pub use offer::{Offer, OfferError};
+pub use progress::{Phase, Progress};
+#[doc(inline)]
+pub use ratoon_snapshot_io::{
     runtime::Limiter,
-    transfers::{PullError, SnapshotInfo, Transfers},
+    store::{Snapshot, StoreError},
 };
+#[doc(inline)]
+pub use ratoon_snapshot_proto::{ClusterId, Digest as SnapshotId, FailureKind};
+pub use transfers::{PullError, SnapshotInfo, Transfers};

@@ -4,13 +4,15 @@ use std::path::Path;
 use std::{fs, io};
 
 use ratoon_model::manifest::{check, is_immutable, is_part_name};
-use ratoon_snapshot::manifest::{Manifest, Part};
-use ratoon_snapshot::store::{self, BuildOptions, DigestCache, PartSource, StoreError, list_files};
+use ratoon_snapshot_io::store::{
+    self, BuildOptions, DigestCache, PartSource, StoreError, list_files,
+};
+use ratoon_snapshot_proto::manifest::{Manifest, Part};
 
 /// Describes every file that contains state. Fails if the checkpoint has a file of an unknown kind.
 pub fn build_manifest(
     directory: &Path,
-    options: BuildOptions,
+    options: BuildOptions<impl Fn(&str) -> bool>,
     cache: &DigestCache,
 ) -> Result<Manifest, StoreError> {
     let (names, others): (Vec<_>, Vec<_>) =

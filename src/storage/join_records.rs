@@ -9,8 +9,8 @@ use ratoon_model::codec::frame;
 use ratoon_model::limits::MIB;
 use ratoon_model::proto::internal::v1::RangePullRecord;
 use ratoon_model::storage::StorageError;
-use ratoon_snapshot::proto::PullCounters;
-use ratoon_snapshot::proto::record::{decode_counters, encode_counters};
+use ratoon_snapshot_proto::PullCounters;
+use ratoon_snapshot_proto::record::{decode_counters, encode_counters};
 
 use crate::durable_file;
 

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use ratoon_model::types::{NodeId, SnapshotId};
-use ratoon_snapshot::SnapshotReference;
-use ratoon_snapshot::proto::PullRequest;
+use ratoon_snapshot_proto::{PullRequest, SnapshotReference};
 
 #[derive(Default)]
 pub struct Offered {
@@ -23,10 +22,8 @@ impl Offered {
 
     /// Called when a node sends a request to a source.
     pub fn asks(&self, receiver: NodeId, source: NodeId, request: &PullRequest) -> Result<()> {
-        let (PullRequest::Manifest { snapshot }
-        | PullRequest::Ranges { snapshot, .. }
-        | PullRequest::Suspect { snapshot, .. }) = request;
-        let known = self.sources.get(&(receiver, *snapshot));
+        let snapshot = request.snapshot();
+        let known = self.sources.get(&(receiver, snapshot));
         ensure!(
             known.is_some_and(|known| known.contains(&source)),
             "node {receiver} requests snapshot {snapshot} from node {source}, which no offer names \

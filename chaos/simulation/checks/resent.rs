@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
 use ratoon_model::types::{NodeId, SnapshotId};
+use ratoon_snapshot_proto::reuse::Ranges;
 
 /// Identifies a chunk: part, and chunk within the part.
 pub type ChunkId = (u32, u32);
@@ -28,16 +29,18 @@ pub struct Resent {
 #[derive(Default)]
 struct Pull {
     delivered: BTreeMap<ChunkId, Delivered>,
+    /// The parts into which blocks were copied, so that only the gaps between them are pulled.
+    patched: BTreeSet<u32>,
     repeated: u64,
     allowed: u64,
 }
 
 /// Received bytes of a chunk, counted from its start.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Delivered {
-    /// Maximum over all attempts.
-    ever: u32,
-    /// The bytes received in the last attempt.
+    /// The bytes of all attempts.
+    ever: Ranges,
+    /// Where the last bytes ended.
     lately: u32,
     /// Some bytes arrived more than once.
     again: bool,
@@ -56,9 +59,9 @@ impl Resent {
         let pull = self.pulls.entry((node, id)).or_default();
         let before = pull.delivered.entry(chunk).or_default();
         let end = start + bytes;
-        let repeated = u64::from(before.ever.min(end).saturating_sub(start));
-        let again = before.again || repeated > 0;
-        *before = Delivered { ever: before.ever.max(end), lately: end, again };
+        let ever: Ranges = before.ever.iter().chain(Some(start.into()..end.into())).collect();
+        let repeated = u64::from(bytes) - (ever.bytes() - before.ever.bytes());
+        *before = Delivered { ever, lately: end, again: before.again || repeated > 0 };
         pull.repeated += repeated;
         self.repeated += repeated;
         self.delivered += u64::from(bytes);
@@ -81,6 +84,8 @@ impl Resent {
     /// all of them for a valid start of the chunk and fetch only the rest. Then the CRC does not
     /// match, and it fetches the whole chunk again.
     ///
+    /// In a patched part, any number of chunks may be incomplete. What has arrived of them may be sent again.
+    ///
     /// `length` returns the length of a chunk.
     pub fn cut(
         &mut self,
@@ -92,10 +97,12 @@ impl Resent {
         let Some(pull) = self.pulls.get(&(node, id)) else { return };
         let mut begun = Vec::new();
         let mut bytes = 0;
-        for (chunk, &Delivered { ever, lately, again }) in &pull.delivered {
+        for (chunk, &Delivered { ref ever, lately, again }) in &pull.delivered {
             let length = length(*chunk);
-            if lately < length {
-                begun.push(lately + if lately < ever { length } else { 0 });
+            if pull.patched.contains(&chunk.0) && missing.contains(chunk) {
+                bytes += 2 * ever.bytes();
+            } else if lately < length {
+                begun.push(lately + if u64::from(lately) < ever.bytes() { length } else { 0 });
             } else if missing.contains(chunk) {
                 bytes += u64::from(lately + if again { length } else { 0 });
             }
@@ -103,6 +110,11 @@ impl Resent {
         begun.sort_unstable_by_key(|bytes| std::cmp::Reverse(*bytes));
         bytes += begun.into_iter().take(streams).map(u64::from).sum::<u64>();
         self.allow(node, id, bytes);
+    }
+
+    /// Called when a search has copied blocks into a part.
+    pub fn patched(&mut self, node: NodeId, id: SnapshotId, part: u32) {
+        self.pulls.entry((node, id)).or_default().patched.insert(part);
     }
 
     /// Permits this many more bytes to be sent again, because of a fault.

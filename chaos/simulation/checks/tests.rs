@@ -14,8 +14,9 @@ use ratoon_model::types::{
     Write, WriteBatch,
 };
 use ratoon_model::{codec, manifest};
-use ratoon_snapshot::proto::PullRequest;
-use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
+use ratoon_snapshot_proto::{
+    PullRequest, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
+};
 
 use super::applied::Applied;
 use super::bounds::{self, Resource, Usage};
@@ -206,7 +207,9 @@ fn a_snapshot_that_differs_from_the_state_at_its_index_is_detected() {
     snapshots.built(id, 8, &content(8, b"a")).unwrap();
     snapshots.opened(TWO, id, &content(8, b"a")).unwrap();
     snapshots.opened(TWO, id, &content(8, b"b")).unwrap_err();
-    snapshots.opened(TWO, ratoon_snapshot::Digest::of(b"another"), &content(8, b"a")).unwrap_err();
+    snapshots
+        .opened(TWO, ratoon_snapshot_proto::Digest::of(b"another"), &content(8, b"a"))
+        .unwrap_err();
     let mut replay = Replay::default();
     snapshots.check_against(&replay).unwrap_err();
     replay.contents.insert(8, content(8, b"a"));
@@ -217,14 +220,14 @@ fn a_snapshot_that_differs_from_the_state_at_its_index_is_detected() {
 
 #[test]
 fn bytes_sent_again_without_a_fault_are_detected() {
-    let id: SnapshotId = ratoon_snapshot::Digest::of(b"manifest");
+    let id: SnapshotId = ratoon_snapshot_proto::Digest::of(b"manifest");
     let mut resent = Resent::default();
     resent.arrives(ONE, id, (0, 0), 0, 100).unwrap();
     resent.arrives(ONE, id, (0, 0), 100, 50).unwrap();
     // Another chunk, receiver or snapshot: nothing was sent twice.
     resent.arrives(ONE, id, (0, 1), 0, 100).unwrap();
     resent.arrives(TWO, id, (0, 0), 0, 100).unwrap();
-    resent.arrives(ONE, ratoon_snapshot::Digest::of(b"another"), (0, 0), 0, 100).unwrap();
+    resent.arrives(ONE, ratoon_snapshot_proto::Digest::of(b"another"), (0, 0), 0, 100).unwrap();
     resent.allow(ONE, id, 30);
     resent.arrives(ONE, id, (0, 0), 120, 40).unwrap();
     assert_eq!((resent.repeated, resent.delivered), (30, 490));
@@ -237,7 +240,7 @@ fn bytes_sent_again_without_a_fault_are_detected() {
 
 #[test]
 fn a_disconnect_permits_only_incomplete_chunks_to_be_sent_again() {
-    let id: SnapshotId = ratoon_snapshot::Digest::of(b"manifest");
+    let id: SnapshotId = ratoon_snapshot_proto::Digest::of(b"manifest");
     let begin = || {
         let mut resent = Resent::default();
         resent.arrives(ONE, id, (0, 0), 0, 100).unwrap();
@@ -275,7 +278,7 @@ fn a_disconnect_permits_only_incomplete_chunks_to_be_sent_again() {
 
 fn status(state: TransferState) -> TransferStatus {
     TransferStatus {
-        snapshot: ratoon_snapshot::Digest::of(b"manifest"),
+        snapshot: ratoon_snapshot_proto::Digest::of(b"manifest"),
         index: 8,
         receiver: ONE.0,
         source: TWO.0,
@@ -359,7 +362,7 @@ fn a_pin_that_is_released_too_early_is_detected() {
 fn a_request_to_a_source_that_did_not_offer_the_snapshot_is_detected() {
     let source = |node| SnapshotSource { node, address: String::new() };
     let reference = |id, node| SnapshotReference {
-        id: ratoon_snapshot::Digest([id; 32]),
+        id: ratoon_snapshot_proto::Digest([id; 32]),
         cluster: manifest::cluster_id(ClusterId([7; 16])),
         total_bytes: 1,
         parts: 1,
@@ -369,7 +372,7 @@ fn a_request_to_a_source_that_did_not_offer_the_snapshot_is_detected() {
     let mut offered = Offered::default();
     offered.offers(ONE, &reference(1, TWO.0));
     offered.offers(ONE, &reference(2, 3));
-    let manifest = |id| PullRequest::Manifest { snapshot: ratoon_snapshot::Digest([id; 32]) };
+    let manifest = |id| PullRequest::Manifest { snapshot: ratoon_snapshot_proto::Digest([id; 32]) };
     offered.asks(ONE, TWO, &manifest(1)).unwrap();
     offered.asks(ONE, NodeId(3), &manifest(1)).unwrap_err();
     offered.asks(ONE, TWO, &manifest(2)).unwrap_err();

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use ratoon_model::types::NodeId;
-use ratoon_snapshot::TransferStatus;
+use ratoon_snapshot_proto::TransferStatus;
 
 /// Checks that a node's pull has ended and that it has no staged files.
 pub fn check_receiver(

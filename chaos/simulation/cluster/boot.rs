@@ -21,8 +21,8 @@ use ratoon_model::types::{
     UnixTime,
 };
 use ratoon_raft::{Config, Core};
-use ratoon_snapshot::proto::{RateLimit, Sender, receiver, sender};
-use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore, PinPolicy};
+use ratoon_snapshot_io::store::{Catalog, DigestCache, MemorySnapshotStore, PinPolicy};
+use ratoon_snapshot_proto::{RateLimit, Sender, receiver, sender};
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -283,6 +283,8 @@ impl Cluster {
             unwritten_bytes_max: settings.unwritten_bytes_max,
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,
+            // The files here are so small that only small blocks are ever searched for.
+            block_bytes: [16, 64, 4096][seed as usize % 3],
             ..ratoon_model::manifest::receiver_options(node, self.id, seed)
         };
         let last = self.machine(node).disk.staging.last.clone();
@@ -373,9 +375,13 @@ impl Disk {
         seeds: BTreeSet<NodeId>,
         policy: PinPolicy,
     ) -> Self {
+        let store_content = Arc::new(MemorySnapshotStore::default());
+        let store =
+            Catalog::open(store_content.clone(), policy, ratoon_snapshot_io::Logger::default());
         Disk {
             data: MemoryStorage::create(start, hard_state),
-            store: Arc::new(MemorySnapshotStore::new(policy)),
+            store: Arc::new(store.expect("memory does not fail")),
+            store_content,
             snapshots: BTreeMap::new(),
             digests: DigestCache::default(),
             flipped_bits: BTreeSet::new(),

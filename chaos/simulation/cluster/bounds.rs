@@ -4,7 +4,6 @@ use anyhow::Result;
 use ratoon_model::limits::{BULK_PIECE_BYTES_MAX, RAFT_QUEUE_MAX};
 use ratoon_model::storage::{Generations, Storage};
 use ratoon_model::types::NodeId;
-use ratoon_snapshot::store::SnapshotStore;
 
 use super::Cluster;
 use crate::checks::bounds::{self, Resource, Usage};

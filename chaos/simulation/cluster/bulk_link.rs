@@ -10,7 +10,8 @@ use bytes::Bytes;
 use ratoon_history::random::Random;
 use ratoon_model::limits::BULK_IDLE_TIMEOUT;
 use ratoon_model::types::{NodeId, SnapshotId};
-use ratoon_snapshot::proto::{ByteRange, ChunkHeader, PullRequest, PullResponse, receiver, sender};
+use ratoon_snapshot_proto::sender::FrameSpec;
+use ratoon_snapshot_proto::{ChunkHeader, PullRequest, PullResponse, receiver, sender};
 
 use super::network::Channel;
 use super::{Cluster, Event};
@@ -52,7 +53,7 @@ pub enum Piece {
     Response(PullResponse),
     Manifest(Bytes),
     /// Not yet read from the source's disk.
-    Frame(SnapshotId, ByteRange),
+    Frame(SnapshotId, FrameSpec),
     Header(ChunkHeader),
     Data(Bytes),
     /// Remaining bytes of a frame, waiting for `SendPiece`.
@@ -363,7 +364,7 @@ impl Cluster {
                 };
                 let manifest = &stored.manifest;
                 for piece in &stream.pieces {
-                    if let Piece::Frame(_, range) = piece {
+                    if let Piece::Frame(_, FrameSpec { range, .. }) = piece {
                         let chunk = manifest.chunk_at(range.offset);
                         of_link += u64::from(manifest.chunk_bounds(range.part, chunk).1);
                     }
@@ -496,8 +497,8 @@ impl Cluster {
         if let Piece::FrameEnd = piece {
             return self.send_to_source(name, sender::Input::FrameSent { stream });
         }
-        if let Piece::Frame(id, range) = piece {
-            return self.read_frame(name, stream, id, range);
+        if let Piece::Frame(id, frame) = piece {
+            return self.read_frame(name, stream, id, frame);
         }
         let Some(request) = request else { return Ok(()) };
         match piece {
@@ -554,7 +555,7 @@ impl Cluster {
         name: u64,
         stream: u64,
         id: SnapshotId,
-        range: ByteRange,
+        frame: FrameSpec,
     ) -> Result<()> {
         let source = self.links[&name].source;
         let receiver = self.links[&name].receiver;
@@ -562,7 +563,7 @@ impl Cluster {
         self.checks.serves(source, receiver, applied)?;
         let read = match self.reading_fails() {
             true => Err((false, "the disk failed".to_owned())),
-            false => self.machine(source).read_frame(id, range),
+            false => self.machine(source).read_frame(id, frame),
         };
         let (header, mut bytes) = match read {
             Ok(frame) => frame,
@@ -574,6 +575,7 @@ impl Cluster {
         if !self.calm && self.random.chance(self.settings.network.corruption) {
             self.figures.frames_corrupt += 1;
             let manifest = &self.contents[&id].manifest;
+            let range = frame.range;
             let (_, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
             // The receiver fetches the corrupt chunk again. If the transfer is interrupted, the
             // receiver may first take the corrupt bytes for a valid start of the chunk and fetch

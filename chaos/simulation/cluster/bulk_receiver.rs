@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::{Context, Result};
 use ratoon_model::types::{NodeId, Now, SnapshotId};
-use ratoon_snapshot::proto::receiver::{
+use ratoon_snapshot_proto::receiver::{
     DiskOperation, DiskResult, Event, Input, Output, Receiver, ReceiverOptions,
 };
-use ratoon_snapshot::proto::staging::DiskQueue;
-use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_snapshot_proto::staging::DiskQueue;
+use ratoon_snapshot_proto::{SnapshotOffer, TransferState, TransferStatus};
 
 use super::Cluster;
 use super::machine::MachineEvent;
@@ -255,6 +255,7 @@ impl Cluster {
                 self.machine_mut(node).disk.stage(operation)
             }
             DiskOperation::Open { .. }
+            | DiskOperation::Search { .. }
             | DiskOperation::CheckSpace { .. }
             | DiskOperation::Write { .. }
             | DiskOperation::Persist { .. }

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use anyhow::Result;
 use bytes::Bytes;
 use ratoon_model::types::{NodeId, SnapshotId};
-use ratoon_snapshot::Digest;
-use ratoon_snapshot::proto::sender::{Input, OpenFailure, OpenSnapshot, Output, Sender, cut_frame};
-use ratoon_snapshot::proto::{ByteRange, ChunkHeader};
-use ratoon_snapshot::store::SnapshotStore;
+use ratoon_snapshot_proto::sender::{FrameSpec, Input, OpenFailure, OpenSnapshot, Output, Sender};
+use ratoon_snapshot_proto::{ByteRange, ChunkHeader, Digest};
 
 use super::Cluster;
 use super::bulk_link::Piece;
@@ -60,8 +58,8 @@ impl Cluster {
                         self.queue_piece(stream, Piece::Manifest(encoded));
                     }
                 }
-                Output::ReadFrame { stream, snapshot, range } => {
-                    self.queue_piece(stream, Piece::Frame(snapshot, range));
+                Output::ReadFrame { stream, snapshot, frame } => {
+                    self.queue_piece(stream, Piece::Frame(snapshot, frame));
                 }
                 Output::SendPiece { stream, bytes } => self.send_piece(stream, bytes),
                 Output::Finish { stream } => self.queue_piece(stream, Piece::End),
@@ -156,13 +154,14 @@ impl Machine {
     pub fn read_frame(
         &self,
         id: SnapshotId,
-        range: ByteRange,
+        frame: FrameSpec,
     ) -> Result<(ChunkHeader, Bytes), (bool, String)> {
         let gone = || (false, "it is not in the store any more".to_owned());
         let manifest = &self.disk.snapshots.get(&id).ok_or_else(gone)?.manifest;
-        let (start, length) = manifest.chunk_bounds(range.part, manifest.chunk_at(range.offset));
-        let content = self.disk.read_stored(id, range.part).ok_or_else(gone)?;
-        let chunk = content.slice(start as usize..start as usize + length as usize);
-        cut_frame(manifest, range, &chunk).map_err(|reason| (true, reason))
+        let ByteRange { part, offset, bytes } = frame.range;
+        let content = self.disk.read_stored(id, part).ok_or_else(gone)?;
+        frame
+            .frame(manifest, content.slice(offset as usize..(offset + bytes) as usize))
+            .map_err(|reason| (true, reason))
     }
 }

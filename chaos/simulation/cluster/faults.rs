@@ -8,7 +8,7 @@ use ratoon_core::host::FileOptions;
 use ratoon_model::storage::Storage;
 use ratoon_model::types::{NodeId, Role, SnapshotId};
 use ratoon_raft::{ClientRequest, Input, Route};
-use ratoon_snapshot::SnapshotOffer;
+use ratoon_snapshot_proto::SnapshotOffer;
 
 use super::calls::Origin;
 use super::staging::StagedChunk;

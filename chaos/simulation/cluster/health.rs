@@ -15,7 +15,7 @@ use ratoon_core::store::read;
 use ratoon_model::proto::v1::{self, NodeRole};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{ConditionCode, NodeId, Role};
-use ratoon_snapshot::TransferStatus;
+use ratoon_snapshot_proto::TransferStatus;
 
 use super::Cluster;
 

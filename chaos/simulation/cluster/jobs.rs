@@ -13,7 +13,7 @@ use ratoon_core::replica::timing::scrub_call_timeout;
 use ratoon_core::replica::{ApplyOutput, calls};
 use ratoon_model::types::{Code, Failure, Index, NodeId, Role};
 use ratoon_raft::{Answer, ClientRequest, Condition, Input, RequestId};
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::receiver;
 
 use super::calls::Origin;
 use super::machine::CallFor;

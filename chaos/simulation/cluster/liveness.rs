@@ -17,7 +17,7 @@ use ratoon_model::log::LogStore;
 use ratoon_model::storage::{LogStorage, StateStorage, Storage};
 use ratoon_model::types::{ConfState, Index, NodeId, Payload, Role};
 use ratoon_raft::ClientRequest;
-use ratoon_snapshot::TransferState;
+use ratoon_snapshot_proto::TransferState;
 
 use super::Cluster;
 use super::writers::{VALUE_BYTES_MIN, Writer};

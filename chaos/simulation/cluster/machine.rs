@@ -15,9 +15,9 @@ use ratoon_model::types::{
     Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId, UnixTime,
 };
 use ratoon_raft::{Condition, Core, Input, Offer, RequestId};
-use ratoon_snapshot::manifest::Manifest;
-use ratoon_snapshot::proto::staging::DiskQueue;
-use ratoon_snapshot::store::{DigestCache, MemorySnapshotStore};
+use ratoon_snapshot_io::store::{Catalog, DigestCache, MemorySnapshotStore};
+use ratoon_snapshot_proto::manifest::Manifest;
+use ratoon_snapshot_proto::staging::DiskQueue;
 
 use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
@@ -65,7 +65,8 @@ pub struct Machine {
 pub struct Disk {
     /// The Raft log, and the generations of the state.
     pub data: MemoryStorage,
-    pub store: Arc<MemorySnapshotStore>,
+    pub store: Arc<Catalog>,
+    pub store_content: Arc<MemorySnapshotStore>,
     /// Content of the snapshots in the store.
     pub snapshots: BTreeMap<SnapshotId, Arc<Stored>>,
     /// Digests of files in earlier snapshots.
@@ -98,9 +99,9 @@ pub struct Process {
     pub wake_pending: bool,
     pub workers: Workers,
     pub live: Arc<Live<MemoryState>>,
-    pub snapshots: Arc<Snapshots<MemoryStorage, MemorySnapshotStore>>,
+    pub snapshots: Arc<Snapshots<MemoryStorage>>,
     /// The dispatcher; `None` while it runs.
-    pub dispatcher: Option<Dispatcher<MemoryStorage, MemorySnapshotStore>>,
+    pub dispatcher: Option<Dispatcher<MemoryStorage>>,
     pub nodes: Vec<Node>,
     /// The pins that were last reported to the core.
     pub known_pins: Vec<Pin>,

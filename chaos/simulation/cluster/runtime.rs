@@ -12,8 +12,7 @@ use ratoon_model::types::{
     Code, Failure, Index, Instant, Node, NodeId, Payload, Revision, Role, SnapshotId,
 };
 use ratoon_raft::{Answer, Core, Input, InstalledState, Output, RaftStatus, RequestId};
-use ratoon_snapshot::SnapshotOffer;
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::{SnapshotOffer, receiver};
 
 use super::calls::Origin;
 use super::clients::{Response, collection};

@@ -13,8 +13,8 @@ use ratoon_model::manifest;
 use ratoon_model::storage::Storage;
 use ratoon_model::types::{Digest, NodeId, Role};
 use ratoon_raft::{ClientRequest, Input};
-use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
-use ratoon_snapshot::store::{DigestCache, FileIdentity, SnapshotStore, Sums, sum_bytes};
+use ratoon_snapshot_io::store::{DigestCache, FileIdentity, StoredManifest};
+use ratoon_snapshot_proto::manifest::{Manifest, Part, Sums, sum_bytes};
 
 use super::Cluster;
 use super::machine::{MachineEvent, Stored};
@@ -83,9 +83,12 @@ impl Cluster {
             parts: described.collect(),
             created_at: now.unix,
         };
-        let (id, encoded) = encode_manifest(&manifest)?;
-        let stored = machine.disk.store.insert(&manifest, parts.clone(), now.instant);
-        let offer = stored.ok().and_then(|stored| machine.alive().snapshots.offer(stored.id));
+        let stored = StoredManifest::encode(manifest.clone())?;
+        let (id, encoded) = (stored.id, stored.encoded.clone());
+        let insert = || machine.disk.store_content.insert(&stored, parts.clone());
+        let is_added = machine.disk.store.add(&stored, insert).is_ok();
+        machine.disk.store.retain(now.instant);
+        let offer = machine.alive().snapshots.offer(id).filter(|_| is_added);
         machine.disk.forget_removed();
         let Some(offer) = offer else {
             let reason = "the new snapshot is missing".to_owned();
@@ -175,5 +178,5 @@ fn describe(
         sums
     });
     let Sums { bytes, digest, chunk_crc32c } = sums;
-    Part { name, bytes, digest, chunk_crc32c }
+    Part { name, bytes, digest, chunk_crc32c, mode: 0 }
 }

@@ -3,21 +3,18 @@
 //! The page cache survives when a process is killed. A power loss may revert any unsynced block.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use ratoon_history::random::Random;
 use ratoon_model::types::{NodeId, SnapshotId};
-use ratoon_snapshot::manifest::{self, Manifest};
-use ratoon_snapshot::proto::PullRecord;
-use ratoon_snapshot::proto::receiver::{
-    DiskOperation, DiskResult, Finding, Origin, StagedSnapshot,
-};
-use ratoon_snapshot::proto::staging::{StagedFiles, check_part, inspect_part};
-use ratoon_snapshot::store::{Sums, sum_bytes};
-use ratoon_snapshot::{Digest, TransferState, TransferStatus};
+use ratoon_snapshot_proto::manifest::{Manifest, Sums, sum_bytes};
+use ratoon_snapshot_proto::receiver::{DiskOperation, DiskResult, Finding, Origin, StagedSnapshot};
+use ratoon_snapshot_proto::reuse::{Ranges, similar_parts};
+use ratoon_snapshot_proto::staging::{Basis, StagedFiles, check_part, inspect_part};
+use ratoon_snapshot_proto::{Digest, PullRecord, TransferState, TransferStatus};
 
 use super::Cluster;
 use super::machine::{Disk, Stored};
@@ -38,6 +35,8 @@ struct Pull {
     manifest: Arc<Manifest>,
     record: Option<PullRecord>,
     parts: Vec<Part>,
+    /// For each part, the similar files of the snapshots that were here when this one was opened.
+    bases: Vec<Vec<Basis<Source>>>,
     /// All parts have their final names.
     is_durable: bool,
     /// A bit of a staged file was flipped, possibly after the file was verified.
@@ -209,13 +208,13 @@ impl Cluster {
             )) => {
                 self.figures.parts_reused += 1;
             }
-            DiskResult::Inspected(Finding::Staged { origin: Origin::OtherPartial, .. }) => {
+            DiskResult::Inspected(Finding::Staged { reused, .. }) if reused.of_other_pulls > 0 => {
                 self.figures.parts_adopted += 1;
-                // The part was begun for another snapshot. Faults during that pull may have
-                // corrupted the part, so all its bytes may be sent again.
-                if let DiskOperation::Inspect { snapshot, part, .. } = operation {
-                    let bytes = self.contents[snapshot].manifest.parts[*part as usize].bytes;
-                    self.checks.resent.allow(node, *snapshot, 2 * bytes);
+            }
+            DiskResult::Searched(search) if search.is_done() && search.found.bytes() > 0 => {
+                self.figures.parts_patched += 1;
+                if let DiskOperation::Search { snapshot, .. } = operation {
+                    resent.patched(node, *snapshot, search.part);
                 }
             }
             DiskResult::Checked(check) if !check.bad_chunks.is_empty() => {
@@ -237,26 +236,38 @@ impl Disk {
         let staging = &mut self.staging;
         match operation {
             DiskOperation::Open { snapshot, encoded, manifest } => {
+                let bases = self.find_bases(*snapshot, manifest);
                 let empty = || Pull {
                     encoded: encoded.clone(),
                     manifest: manifest.clone(),
                     record: None,
                     parts: vec![Part::default(); manifest.parts.len()],
+                    bases: Vec::new(),
                     is_durable: false,
                     is_corrupt: false,
                 };
-                let pull = staging.pulls.entry(*snapshot).or_insert_with(empty);
+                let pull = self.staging.pulls.entry(*snapshot).or_insert_with(empty);
+                pull.bases = bases;
                 // A receiver opens a durable snapshot again only if the snapshot could not be used.
                 // So every part must be verified again.
                 pull.is_durable = false;
                 return Ok(DiskResult::Opened { record: pull.record.clone().map(Box::new) });
             }
-            DiskOperation::Inspect { snapshot, part, recorded } => {
-                let manifest = staging.pull(*snapshot)?.manifest.clone();
-                let elsewhere = self.find_elsewhere(*snapshot, &manifest.parts[*part as usize]);
+            DiskOperation::Inspect { snapshot, part, block_bytes, recorded } => {
+                let pull = staging.pull(*snapshot)?;
+                let (manifest, bases) = (pull.manifest.clone(), pull.bases[*part as usize].clone());
                 let mut files = Files { disk: self, id: *snapshot };
-                let finding = inspect_part(&mut files, &manifest, *part, recorded, &elsewhere);
+                let finding =
+                    inspect_part(&mut files, &manifest, (*part, *block_bytes), recorded, &bases);
                 return finding.map(DiskResult::Inspected);
+            }
+            DiskOperation::Search { snapshot, search, sums } => {
+                let pull = staging.pull(*snapshot)?;
+                let (manifest, bases) =
+                    (pull.manifest.clone(), pull.bases[search.part as usize].clone());
+                let mut search = search.clone();
+                search.run(&mut Files { disk: self, id: *snapshot }, &manifest, sums, &bases)?;
+                return Ok(DiskResult::Searched(search));
             }
             DiskOperation::Verify { snapshot, part } => {
                 let manifest = staging.pull(*snapshot)?.manifest.clone();
@@ -265,15 +276,7 @@ impl Disk {
             }
             DiskOperation::CheckSpace { .. } => {}
             DiskOperation::Write { snapshot, part, offset, bytes } => {
-                let file = &mut staging.pull(*snapshot)?.parts[*part as usize];
-                if file.is_linked {
-                    *file = Part::default();
-                }
-                let from = *offset as usize;
-                let to = *offset as usize + bytes.len();
-                file.written.resize(file.written.len().max(to), 0);
-                file.written[from..to].copy_from_slice(bytes);
-                file.is_read_back = false;
+                Files { disk: self, id: *snapshot }.write_at(*part, *offset, bytes)?;
             }
             DiskOperation::Persist { snapshot, parts, record } => {
                 // A snapshot that was removed in the meantime is not created again.
@@ -308,23 +311,26 @@ impl Disk {
         Some(pull.manifest.parts[part as usize].bytes)
     }
 
-    /// Files of other snapshots that should contain the same part.
-    fn find_elsewhere(&self, id: SnapshotId, known: &manifest::Part) -> Vec<(Origin, Source)> {
-        let equal = |manifest: &Manifest| {
-            let parts = (0..).zip(&manifest.parts);
-            let parts = parts.filter(|(_, part)| part.digest == known.digest);
-            parts.map(|(position, _)| position).collect::<Vec<u32>>()
-        };
-        let mut found = Vec::new();
-        for (other, pull) in self.staging.pulls.iter().filter(|(other, _)| **other != id) {
-            let parts = equal(&pull.manifest).into_iter();
-            found.extend(parts.map(|part| (Origin::OtherPartial, Source::Staged(*other, part))));
+    /// For each part, the files of other snapshots that resemble it.
+    fn find_bases(&self, id: SnapshotId, manifest: &Manifest) -> Vec<Vec<Basis<Source>>> {
+        let staged = self.staging.pulls.iter().filter(|(other, _)| **other != id);
+        let staged = staged.map(|(other, pull)| (*other, Origin::OtherPartial, &*pull.manifest));
+        let stored =
+            self.snapshots.iter().map(|(other, stored)| (*other, Origin::Store, &stored.manifest));
+
+        let mut bases = vec![Vec::new(); manifest.parts.len()];
+        for (other, origin, known) in staged.chain(stored) {
+            for (part, similar) in similar_parts(manifest, known).into_iter().enumerate() {
+                let Some(similar) = similar else { continue };
+                let source = match origin {
+                    Origin::Store => Source::Stored(other, similar),
+                    _ => Source::Staged(other, similar),
+                };
+                let may_link = known.parts[similar as usize].digest == manifest.parts[part].digest;
+                bases[part].push(Basis { origin, source, may_link });
+            }
         }
-        for (other, stored) in &self.snapshots {
-            let parts = equal(&stored.manifest).into_iter();
-            found.extend(parts.map(|part| (Origin::Store, Source::Stored(*other, part))));
-        }
-        found
+        bases
     }
 
     /// The content of a stored part, including flipped bits.
@@ -341,6 +347,7 @@ impl Disk {
 }
 
 /// A file outside the snapshot that is being pulled.
+#[derive(Clone)]
 enum Source {
     Staged(SnapshotId, u32),
     Stored(SnapshotId, u32),
@@ -361,13 +368,47 @@ impl Files<'_> {
         let file = self.file(part)?;
         if file.written.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(file) }
     }
+
+    fn with_basis<T>(
+        &mut self,
+        source: &Source,
+        read: impl FnOnce(&[u8]) -> io::Result<T>,
+    ) -> io::Result<T> {
+        match *source {
+            Source::Stored(id, part) => {
+                read(&self.disk.read_stored(id, part).ok_or(io::ErrorKind::NotFound)?)
+            }
+            Source::Staged(id, part) => {
+                read(&self.disk.staging.pull(id)?.parts[part as usize].written)
+            }
+        }
+    }
+}
+
+fn read_at(content: &[u8], offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    content.get(offset as usize..).unwrap_or_default().read(buffer)
 }
 
 impl StagedFiles for Files<'_> {
     type Source = Source;
 
-    fn create_empty(&mut self, part: u32) -> io::Result<()> {
-        *self.file(part)? = Part { is_read_back: true, ..Part::default() };
+    fn extend(&mut self, part: u32) -> io::Result<()> {
+        let bytes = self.disk.staging.pull(self.id)?.manifest.parts[part as usize].bytes;
+        let file = self.file(part)?;
+        file.written.resize(bytes as usize, 0);
+        file.is_read_back = bytes == 0;
+        Ok(())
+    }
+
+    fn write_at(&mut self, part: u32, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file(part)?;
+        if file.is_linked {
+            *file = Part::default();
+        }
+        let range = offset as usize..offset as usize + bytes.len();
+        file.written.resize(file.written.len().max(range.end), 0);
+        file.written[range].copy_from_slice(bytes);
+        file.is_read_back = false;
         Ok(())
     }
 
@@ -376,11 +417,7 @@ impl StagedFiles for Files<'_> {
     }
 
     fn read_at(&mut self, part: u32, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let content = &self.existing(part)?.written;
-        let content = &content[content.len().min(offset as usize)..];
-        let length = content.len().min(buffer.len());
-        buffer[..length].copy_from_slice(&content[..length]);
-        Ok(length)
+        read_at(&self.existing(part)?.written, offset, buffer)
     }
 
     fn sum(&mut self, part: u32) -> io::Result<Sums> {
@@ -401,7 +438,8 @@ impl StagedFiles for Files<'_> {
         let content = match source {
             Source::Stored(id, part) => self.disk.read_stored(*id, *part).unwrap_or_default(),
             Source::Staged(id, part) => {
-                let other = &mut self.disk.staging.pull(*id)?.parts[*part as usize];
+                let Ok(other) = self.disk.staging.pull(*id) else { return Ok(false) };
+                let other = &mut other.parts[*part as usize];
                 other.is_linked |= Digest::of(&other.written) == digest;
                 Bytes::copy_from_slice(&other.written)
             }
@@ -415,15 +453,12 @@ impl StagedFiles for Files<'_> {
         Ok(is_equal)
     }
 
-    fn take_over(&mut self, part: u32, source: &Source) -> io::Result<bool> {
-        let Source::Staged(id, from) = source else { return Ok(false) };
-        let other = &mut self.disk.staging.pull(*id)?.parts[*from as usize];
-        if other.is_linked || other.written.is_empty() {
-            return Ok(false);
-        }
-        let taken = std::mem::take(other);
-        *self.file(part)? = taken;
-        Ok(true)
+    fn data_of(&mut self, source: &Source) -> io::Result<Ranges> {
+        self.with_basis(source, |content| Ok((0..content.len() as u64).into()))
+    }
+
+    fn read_basis(&mut self, source: &Source, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.with_basis(source, |content| read_at(content, offset, buffer))
     }
 }
 

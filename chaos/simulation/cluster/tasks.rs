@@ -11,7 +11,7 @@ use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::storage::{Generations, StateStorage, Storage};
 use ratoon_model::types::{Index, NodeId, SnapshotId};
 use ratoon_raft::Input;
-use ratoon_snapshot::proto::receiver::Input as ReceiverInput;
+use ratoon_snapshot_proto::receiver::Input as ReceiverInput;
 
 use super::Cluster;
 use super::machine::{Disk, MachineEvent};

@@ -32,8 +32,8 @@ use ratoon_model::types::{
     BackupTraffic, Code, CommitTime, Failure, Index, Instant, Keyring, NodeId, Now, UnixTime,
 };
 use ratoon_raft::{Answer, ClientRequest, Input, Route};
-use ratoon_snapshot::proto::receiver;
-use ratoon_snapshot::store::{MemorySnapshotStore, SnapshotStore};
+use ratoon_snapshot_io::store::Catalog;
+use ratoon_snapshot_proto::receiver;
 use ratoon_testkit::memory::Machine;
 use slog::Logger;
 
@@ -80,7 +80,7 @@ pub struct NodeParts {
     pub logger: Logger,
     pub live: Arc<Live<MemoryState>>,
     pub storage: MemoryStorage,
-    pub snapshots: Arc<MemorySnapshotStore>,
+    pub snapshots: Arc<Catalog>,
     pub book: Arc<AddressBook>,
     /// The state on the disk at the boot, whether or not it could be loaded.
     pub remains: Option<MemoryState>,
@@ -392,8 +392,8 @@ impl Disk for NodeHost {
         self.parts.storage.log()
     }
 
-    fn snapshots(&self) -> &dyn SnapshotStore {
-        &*self.parts.snapshots
+    fn snapshots(&self) -> &Catalog {
+        &self.parts.snapshots
     }
 
     fn range_staging(&self) -> &dyn RangeStaging {

@@ -130,8 +130,8 @@ points! {
     StagingCandidateChecked = "staging.candidate.checked", can_fail: true;
     /// A part found elsewhere on this node has its final name.
     StagingCandidateTaken = "staging.candidate.taken", can_fail: false;
-    /// A part that another pull had begun was moved to this one.
-    StagingPartAdopted = "staging.part.adopted", can_fail: false;
+    /// Blocks of a part were copied from a similar local file.
+    StagingBlocksCopied = "staging.blocks.copied", can_fail: false;
     /// Bytes of a part are about to be written.
     StagingWriteBegun = "staging.write.begun", can_fail: true;
     /// Bytes of a part are written and not synced.

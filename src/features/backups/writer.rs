@@ -37,8 +37,8 @@ use ratoon_model::proto::internal::v1::LoggedEntry;
 use ratoon_model::proto::v1::Backup;
 use ratoon_model::types::{ClusterTime, Code, Failure, FeatureLevel, Index};
 use ratoon_raft::{Answer, ClientRequest, Route, logged_entry};
-use ratoon_snapshot::manifest::Part;
-use ratoon_snapshot::store::PartReader;
+use ratoon_snapshot_io::store::PartReader;
+use ratoon_snapshot_proto::manifest::Part;
 use ratoon_store::read;
 
 use super::messages::{BackupManifest, BackupPoint, LogSegment, ObjectRef, StoredPart};

@@ -272,7 +272,7 @@ impl Running {
         let host = &self.host;
         let live = host.live();
         let meta = describe(
-            ratoon_snapshot::Digest::of(format!("a repair at index {index}").as_bytes()),
+            ratoon_snapshot_proto::Digest::of(format!("a repair at index {index}").as_bytes()),
             &*staged,
             live.features(),
         )?;

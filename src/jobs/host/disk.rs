@@ -8,12 +8,12 @@ use ratoon_model::proto::internal::v1::Corruption;
 use ratoon_model::proto::v1::ClusterEvent;
 use ratoon_model::storage::{RangeStaging, StagedState, StorageError};
 use ratoon_model::types::Failure;
-use ratoon_snapshot::store::SnapshotStore;
+use ratoon_snapshot_io::store::Catalog;
 
 /// The operations on a node's data directory. All calls block.
 pub trait Disk: Send + Sync {
     fn log(&self) -> &dyn LogStore;
-    fn snapshots(&self) -> &dyn SnapshotStore;
+    fn snapshots(&self) -> &Catalog;
     fn range_staging(&self) -> &dyn RangeStaging;
 
     /// Records corruption on the disk. See `Generations::save_corruption`.

@@ -28,7 +28,7 @@ use ratoon_model::types::{
 };
 use ratoon_raft::{Answer, ClientRequest, Condition, Executed, Input, Route};
 use ratoon_replica::{LiveState, StateView, calls};
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::receiver;
 use ratoon_store::Features;
 use slog::Logger;
 

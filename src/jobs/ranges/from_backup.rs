@@ -15,8 +15,7 @@ use ratoon_model::proto::internal::v1::SourceView;
 use ratoon_model::proto::v1::Transfer;
 use ratoon_model::types::{Code, Failure, Index};
 use ratoon_raft::Input;
-use ratoon_snapshot::TransferState;
-use ratoon_snapshot::proto::receiver;
+use ratoon_snapshot_proto::{TransferState, receiver};
 use ratoon_store::read;
 
 use super::Stop;

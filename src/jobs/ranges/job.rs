@@ -28,8 +28,7 @@ use ratoon_model::storage::StagedState;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_raft::Input;
 use ratoon_replica::{Choice, Method};
-use ratoon_snapshot::proto::receiver;
-use ratoon_snapshot::{SnapshotOffer, TransferState, TransferStatus};
+use ratoon_snapshot_proto::{SnapshotOffer, TransferState, TransferStatus, receiver};
 use slog::{info, warn};
 
 use super::plan::Plan;

@@ -10,8 +10,7 @@ use std::time::Duration;
 use ratoon_model::proto::internal::v1::{RangePullRecord, SourceView};
 use ratoon_model::proto::v1::Transfer;
 use ratoon_model::types::{Instant, NodeId};
-use ratoon_snapshot::TransferState;
-use ratoon_snapshot::proto::RateMeter;
+use ratoon_snapshot_proto::{RateMeter, TransferState};
 use slog::warn;
 
 use super::from_backup::Download;

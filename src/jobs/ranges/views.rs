@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use ratoon_model::proto::internal::v1::scrub_call::Kind as CallKind;
 use ratoon_model::proto::internal::v1::{ScrubCall, SourceView};
 use ratoon_model::types::{Code, Command, Failure, Index, NodeId, Retry};
-use ratoon_snapshot::SnapshotOffer;
+use ratoon_snapshot_proto::SnapshotOffer;
 
 use super::Stop;
 use crate::host::Host;

@@ -12,8 +12,8 @@ use ratoon_model::storage::memory::Flip;
 use ratoon_model::types::UnixTime;
 use ratoon_raft::Input;
 use ratoon_replica::{Method, RangeOptions};
-use ratoon_snapshot::proto::receiver::{self, Event};
-use ratoon_snapshot::{
+use ratoon_snapshot_proto::receiver::{self, Event};
+use ratoon_snapshot_proto::{
     SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
 use ratoon_store::read;
@@ -74,8 +74,8 @@ impl Return {
 
     fn offer_of(&self, source: NodeId, own_bytes: u64, total_bytes: u64) -> Method {
         let reference = SnapshotReference {
-            id: ratoon_snapshot::Digest::of(b"files"),
-            cluster: ratoon_snapshot::ClusterId([1; 16]),
+            id: ratoon_snapshot_proto::Digest::of(b"files"),
+            cluster: ratoon_snapshot_proto::ClusterId([1; 16]),
             total_bytes,
             parts: 1,
             manifest_bytes: 1,
@@ -349,7 +349,7 @@ fn files_give_way_only_if_they_are_slow_and_have_just_begun_and_several_members_
         test.until_offer_is_passed_on();
         test.receiver.told_receiver.lock().clear();
         let status = TransferStatus {
-            snapshot: ratoon_snapshot::Digest::of(b"files"),
+            snapshot: ratoon_snapshot_proto::Digest::of(b"files"),
             index: 1,
             receiver: nodes,
             source: 1,

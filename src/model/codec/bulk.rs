@@ -1,5 +1,5 @@
 //! Encoding of the requests and responses on a bulk stream (`docs/internals/protocol.md`, section
-//! 'Bulk channel'). The messages for snapshots are encoded by `ratoon_snapshot`.
+//! 'Bulk channel'). The messages for snapshots are encoded by `ratoon_snapshot_proto`.
 //!
 //! Decoding checks all lengths and counts against `limits.rs`.
 
@@ -7,8 +7,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_snapshot::proto::PullRequest;
-use ratoon_snapshot::proto::wire::{self as snapshot_wire, WireError};
+use ratoon_snapshot_proto::wire::WireError;
+use ratoon_snapshot_proto::{PullRequest, wire as snapshot_wire};
 
 use crate::limits::{BULK_CONTENT_BYTES_MAX, BULK_FRAME_BYTES_MAX, NODES_MAX};
 use crate::pack::PackId;
@@ -102,7 +102,7 @@ pub fn decode_bulk_request(bytes: &[u8]) -> Result<BulkRequest, WireError> {
     let message = wire::BulkRequest::decode(bytes).map_err(|e| bad_request(&e.to_string()))?;
     let body = message.body.ok_or_else(|| bad_request("this version does not know it"))?;
     Ok(match body {
-        Body::Manifest(_) | Body::Range(_) | Body::Suspect(_) => {
+        Body::Manifest(_) | Body::Range(_) | Body::Sums(_) | Body::Suspect(_) => {
             BulkRequest::Pull(snapshot_wire::decode_pull_request(bytes)?)
         }
         Body::Read(request) => BulkRequest::Read(read_from_wire(request)?),
@@ -251,10 +251,10 @@ mod tests {
     /// The library has its own definitions of the messages that `bulk.proto` promises.
     #[test]
     fn the_library_speaks_the_messages_of_the_bulk_channel() {
-        use ratoon_snapshot::proto::{ByteRange, PullResponse, RefusalReason};
+        use ratoon_snapshot_proto::{ByteRange, PullResponse, RefusalReason};
         use wire::pull_refusal::Reason;
 
-        let snapshot = ratoon_snapshot::Digest([7; 32]);
+        let snapshot = ratoon_snapshot_proto::Digest([7; 32]);
         let ranges = vec![ByteRange { part: 1, offset: 2, bytes: 3 }];
         for body in [
             PullRequest::Manifest { snapshot },

@@ -7,18 +7,18 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use ratoon_fuzz::{Target, Verdict, canonical, round_trips};
-use ratoon_snapshot::manifest::{Manifest, Part, decode_manifest, encode_manifest};
-use ratoon_snapshot::proto::record::*;
-use ratoon_snapshot::proto::wire::{
+use ratoon_snapshot_proto::digest_file::*;
+use ratoon_snapshot_proto::manifest::{Manifest, Part, decode_manifest, encode_manifest};
+use ratoon_snapshot_proto::record::*;
+use ratoon_snapshot_proto::wire::{
     CHUNK_HEADER_BYTES, decode_chunk_header, decode_pull_response, encode_chunk_header,
     encode_pull_request, encode_pull_response,
 };
-use ratoon_snapshot::proto::{
+use ratoon_snapshot_proto::{
     ByteRange, ChunkHeader, ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord,
-    PullRequest, PullResponse, RefusalReason,
+    PullRequest, PullResponse, RefusalReason, SnapshotReference, SnapshotSource, TransferState,
+    TransferStatus,
 };
-use ratoon_snapshot::store::digest_file::*;
-use ratoon_snapshot::{SnapshotReference, SnapshotSource, TransferState, TransferStatus};
 
 use super::bulk::*;
 use super::peer::*;
@@ -98,11 +98,12 @@ fn manifest() -> Manifest {
     let part = |name: &str, bytes: u64| Part {
         name: name.to_owned(),
         bytes,
-        digest: ratoon_snapshot::Digest::of(if bytes == 0 { b"" } else { name.as_bytes() }),
+        digest: ratoon_snapshot_proto::Digest::of(if bytes == 0 { b"" } else { name.as_bytes() }),
         chunk_crc32c: (0..bytes.div_ceil(chunk) as u32).collect(),
+        mode: 0,
     };
     Manifest {
-        cluster: ratoon_snapshot::ClusterId([7; 16]),
+        cluster: ratoon_snapshot_proto::ClusterId([7; 16]),
         index: 42,
         term: 3,
         metadata: metadata(&conf_state()),
@@ -150,7 +151,7 @@ fn reference() -> SnapshotReference {
     let source = |node| SnapshotSource { node, address: format!("n{node}:7401") };
     SnapshotReference {
         id: id(),
-        cluster: ratoon_snapshot::ClusterId([7; 16]),
+        cluster: ratoon_snapshot_proto::ClusterId([7; 16]),
         total_bytes: 10 << 30,
         parts: 170,
         manifest_bytes: 60_000,

@@ -26,7 +26,7 @@ pub fn decode_install_plan(bytes: &[u8]) -> Result<InstallPlan, FrameError> {
         *bytes = integer.to_le_bytes();
     }
     Ok(InstallPlan {
-        id: ratoon_snapshot::Digest(id),
+        id: ratoon_snapshot_proto::Digest(id),
         start: LogStart { index: start_index, term: Term(start_term) },
         hard_state: HardState { term: Term(term), vote, commit },
         generation,
@@ -42,7 +42,7 @@ mod tests {
 
     fn example() -> InstallPlan {
         InstallPlan {
-            id: ratoon_snapshot::Digest([7; 32]),
+            id: ratoon_snapshot_proto::Digest([7; 32]),
             start: LogStart { index: 1000, term: Term(3) },
             hard_state: HardState { term: Term(4), vote: 2, commit: 1000 },
             generation: 5,

@@ -16,10 +16,6 @@ mod takeover;
 mod time;
 mod traffic;
 
-pub use ratoon_api::types::*;
-pub use ratoon_snapshot::proto::Now;
-pub use ratoon_snapshot::{Instant, SnapshotId, UnixTime};
-
 pub use access::{AccessToken, Credential, Principal, RegisteredClient, S3KeyHash};
 pub use certificate::{Issued, Validity};
 pub use command::{
@@ -31,6 +27,8 @@ pub use id::{CollectionId, LayerId, Term};
 pub use keyring::{Admission, JoinKeys, Keyring, NodeKey, NodeKeys};
 pub use lost_time::{LostTime, Risk};
 pub use nodes::{Addresses, Committed, ConfState, MembershipChange, Node, Payload, Pin, Role};
+pub use ratoon_api::types::*;
+pub use ratoon_snapshot_proto::{Instant, Now, SnapshotId, UnixTime};
 pub use register::Register;
 pub use slot::SetSlot;
 pub use takeover::add_new;

@@ -8,7 +8,7 @@ use ratoon_api::parse::milliseconds;
 
 use super::UnixTime;
 
-ratoon_snapshot::clock_reading! {
+ratoon_snapshot_proto::clock_reading! {
     /// A time by one of the two clocks of the replicated state that never go backwards. It is the same
     /// on all nodes.
     #[derive(Encode, Decode)]

@@ -1,4 +1,4 @@
-//! Tests the congestion controller of `ratoon_snapshot` with the settings of our channels, in virtual time.
+//! Tests the congestion controller of `ratoon_snapshot_io` with the settings of our channels, in virtual time.
 
 mod simulation;
 mod tests;

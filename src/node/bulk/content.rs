@@ -10,7 +10,7 @@ use ratoon_model::codec::bulk::{
 use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, PACK_WRITE_BYTES_MAX};
 use ratoon_model::types::{Failure, NodeId};
 use ratoon_net::{NetError, RecvStream, SendStream};
-use ratoon_snapshot::transport::fill_piece;
+use ratoon_snapshot_io::transport::fill_piece;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 

@@ -3,7 +3,7 @@
 use ratoon_model::limits::BULK_STALL_TIMEOUT;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_net::NetError;
-use ratoon_snapshot::proto::wire::WireError;
+use ratoon_snapshot_proto::wire::WireError;
 use thiserror::Error;
 
 #[derive(Debug, Error)]

@@ -29,7 +29,7 @@ use ratoon_core::features::files::Partials;
 use ratoon_core::replica::{AddressBook, ChannelSample};
 use ratoon_model::types::NodeId;
 use ratoon_net::Endpoint;
-use ratoon_snapshot::Limiter;
+use ratoon_snapshot_io::runtime::Limiter;
 pub use serve::Holder;
 use tokio::time::Instant;
 

@@ -13,7 +13,7 @@ use ratoon_model::limits::{BULK_FRAME_BYTES_MAX, BULK_STALL_TIMEOUT, CHUNKS_READ
 use ratoon_model::pack::PackId;
 use ratoon_model::types::{Code, Failure, NodeId};
 use ratoon_net::{Connection, NetError, RecvStream, SendStream};
-use ratoon_snapshot::runtime::{SenderHandle, Session};
+use ratoon_snapshot_io::runtime::{SenderHandle, Session};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -59,7 +59,7 @@ impl Transport {
 
 impl Server {
     async fn serve_connection(self, connection: Connection) {
-        let session = self.snapshots.session(Arc::new(connection.clone()));
+        let session = self.snapshots.session(connection.peer().0, Arc::new(connection.clone()));
         let mut streams = JoinSet::new();
         while let Ok((send, stream)) = connection.accept_bi().await {
             while streams.try_join_next().is_some() {}

@@ -16,8 +16,8 @@ use ratoon_model::pack::PackId;
 use ratoon_model::types::{Addresses, ClusterTime, Digest, Failure, NodeId};
 use ratoon_net::testing::{endpoint, identity, logger};
 use ratoon_net::{Channel, Identity};
-use ratoon_snapshot::runtime::SenderHandle;
-use ratoon_snapshot::store::{DiskSnapshotStore, PinPolicy, Staging, StagingOptions};
+use ratoon_snapshot_io::runtime::SenderHandle;
+use ratoon_snapshot_io::store::{PinPolicy, SnapshotManager, Staging, StagingOptions};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -27,7 +27,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 pub struct TestNode {
     pub transport: Arc<Transport>,
-    pub store: Arc<DiskSnapshotStore>,
+    pub store: Arc<SnapshotManager>,
     pub packs: Arc<MemoryPacks>,
     _serving: AbortOnDropHandle<()>,
 }
@@ -41,12 +41,21 @@ impl TestNode {
     pub fn start(founder: &Identity, node: u64, snapshots: &Path) -> TestNode {
         let options = StagingOptions { reserve_bytes: 0, ..StagingOptions::default() };
         let staging = Staging::open(&snapshots.join("incoming"), options, logger()).unwrap();
-        let store = DiskSnapshotStore::open(snapshots, staging, PinPolicy::default(), logger());
+        TestNode::with_staging(founder, node, snapshots, staging)
+    }
+
+    pub fn with_staging(
+        founder: &Identity,
+        node: u64,
+        snapshots: &Path,
+        staging: Staging,
+    ) -> TestNode {
+        let store = SnapshotManager::open(snapshots, staging, PinPolicy::default(), logger());
         let store = Arc::new(store.unwrap());
         let endpoint = endpoint(Channel::Bulk, &identity(founder, node));
         let addresses = AddressBook::new(NodeId(node), Addresses::default(), &[]);
         let transport = Transport::new(NodeId(node), endpoint, addresses.into(), 0);
-        let sender = SenderHandle::start(store.clone(), transport.sending.clone(), logger());
+        let sender = SenderHandle::start(store.catalog().clone(), transport.sending.clone());
         let packs = Arc::new(MemoryPacks::default());
         let serving = tokio::spawn(transport.clone().serve(sender, packs.clone()));
         TestNode { transport, store, packs, _serving: AbortOnDropHandle::new(serving) }

@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 use ratoon_model::log::InstallPlan;
 use ratoon_model::storage::LogStorage as _;
 use ratoon_model::types::{Code, CommitTime, NodeId, Role, SnapshotId, Term};
-use ratoon_snapshot::{SnapshotReference, SnapshotSource};
+use ratoon_snapshot_proto::{SnapshotReference, SnapshotSource};
 
 use super::{Tester, entry, members, message, snapshot_at};
 use crate::io::{Condition, Input, InstalledState, Output, SnapshotMeta};
@@ -16,7 +16,7 @@ fn offer(meta: &SnapshotMeta, term: u64) -> Message {
     let source = SnapshotSource { node: 1, address: "node1:7002".to_owned() };
     let reference = SnapshotReference {
         id: meta.id,
-        cluster: ratoon_snapshot::ClusterId([7; 16]),
+        cluster: ratoon_snapshot_proto::ClusterId([7; 16]),
         total_bytes: 1 << 40,
         parts: 9,
         manifest_bytes: 900,
@@ -218,7 +218,7 @@ fn the_result_of_a_snapshot_is_reported_after_a_restart() {
     // The node crashed during the install, and completed it at boot.
     let mut node = Tester::new(2);
     node.input(Input::SnapshotDurable(SnapshotMeta {
-        id: ratoon_snapshot::Digest([7; 32]),
+        id: ratoon_snapshot_proto::Digest([7; 32]),
         ..snapshot_at(5)
     }));
     assert!(node.reports().is_empty(), "it knows no leader");

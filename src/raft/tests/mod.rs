@@ -282,7 +282,7 @@ impl Tester {
                 let index = pin.index;
                 // A pin without a snapshot has an empty id.
                 let id = <[u8; 32]>::try_from(&pin.snapshot_id[..]).ok();
-                let snapshot = id.map(|id| (ratoon_snapshot::Digest(id), NodeId(pin.source)));
+                let snapshot = id.map(|id| (ratoon_snapshot_proto::Digest(id), NodeId(pin.source)));
                 self.pins.retain(|pin| pin.receiver != receiver);
                 self.pins.push(Pin { receiver, index, snapshot, renewed_at });
             }
@@ -440,7 +440,7 @@ fn entry(index: Index, term: u64, data: Vec<u8>) -> Entry {
 }
 
 fn snapshot_at(index: Index) -> SnapshotMeta {
-    let id = ratoon_snapshot::Digest::of(&index.to_be_bytes());
+    let id = ratoon_snapshot_proto::Digest::of(&index.to_be_bytes());
     SnapshotMeta { id, index, term: Term(2), conf_state: members() }
 }
 

@@ -6,7 +6,7 @@ use ratoon_model::limits::{BUILD_RETRY_PAUSE, OFFER_PAUSE_MAX};
 use ratoon_model::log::HardState;
 use ratoon_model::storage::memory::MemoryLog;
 use ratoon_model::types::{ClusterId, MembershipChange, NodeId, Term};
-use ratoon_snapshot::SnapshotSource;
+use ratoon_snapshot_proto::SnapshotSource;
 
 use super::{LEASE, START, TICK_MS, Tester, message, offer_at, snapshot_at, ticks_in};
 use crate::io::{Answer, ClientRequest, Condition, Input, Output, SnapshotMeta};
@@ -223,7 +223,7 @@ fn an_offer_that_is_repeated_after_a_timeout_embeds_nothing() {
     let (mut leader, SnapshotMeta { index, .. }) = Tester::with_an_offer();
     let embeds = |output: &Output| matches!(output, Output::Send { may_embed: Some(_), .. });
 
-    leader.ticks(ticks_in(config(1).lease) + 5);
+    leader.ticks(ticks_in(crate::tests::config(1).lease) + 5);
     assert_eq!((leader.take(embeds), leader.offers()), (0, 1));
 
     leader.report(index, false);

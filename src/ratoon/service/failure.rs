@@ -15,7 +15,7 @@ use ratoon_model::types::{Code, Failure};
 use ratoon_net::NetError;
 use ratoon_node::NodeError;
 use ratoon_raft::Halt;
-use ratoon_snapshot::store::StoreError;
+use ratoon_snapshot_io::store::StoreError;
 
 /// The hint for lost or corrupt data on this node.
 const REBUILD: &str = "this node's data is corrupt: while the other nodes run, replace it with \
@@ -110,7 +110,7 @@ pub(super) fn of_node(error: NodeError) -> Failure {
             "start the node again, and the others refill its log; or run `ratoon node replace`",
         ),
         NodeError::Halt(Halt::Boot(_)) => failure(Code::Corrupt, &error, REBUILD),
-        NodeError::Snapshots(StoreError::DiskFull { .. }) => {
+        NodeError::Snapshots(ref cause) if cause.is_disk_full() => {
             failure(Code::DiskFull, &error, FREE_DISK_SPACE)
         }
         NodeError::Snapshots(StoreError::Io { .. }) => {

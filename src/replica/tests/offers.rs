@@ -7,11 +7,11 @@ use ratoon_model::log::{HardState, LogStart};
 use ratoon_model::manifest;
 use ratoon_model::proto::internal::v1::Envelope;
 use ratoon_model::storage::memory::MemoryStorage;
-use ratoon_model::types::{ClusterId, Instant, NodeId, UnixTime};
+use ratoon_model::types::{ClusterId, NodeId, UnixTime};
 use ratoon_replica::Live;
 use ratoon_replica::offers::Snapshots;
-use ratoon_snapshot::manifest::{Manifest, Part};
-use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, Sums, sum_bytes};
+use ratoon_snapshot_io::store::{Catalog, MemorySnapshotStore, PinPolicy, StoredManifest};
+use ratoon_snapshot_proto::manifest::{Manifest, Part, Sums, sum_bytes};
 use slog::Logger;
 
 #[test]
@@ -19,12 +19,16 @@ fn only_a_small_snapshot_is_embedded() {
     let cluster = ClusterId([7; 16]);
     let chunk_bytes = CHUNK_BYTES_MIN;
     let storage = MemoryStorage::create(LogStart::default(), HardState::default());
-    let store = Arc::new(MemorySnapshotStore::new(PinPolicy::default()));
+    let store = Arc::new(MemorySnapshotStore::default());
+    let catalog = Arc::new(
+        Catalog::open(store.clone(), PinPolicy::default(), ratoon_snapshot_io::Logger::default())
+            .unwrap(),
+    );
     let snapshots = Snapshots::new(
         (cluster, NodeId(1)),
         Arc::new(storage),
         Arc::new(Live::new(None, Arc::default(), FEATURES)),
-        Arc::clone(&store),
+        Arc::clone(&catalog),
         Logger::root(slog::Discard, slog::o!()),
     );
     // The manifest counts towards the limit, too.
@@ -39,10 +43,11 @@ fn only_a_small_snapshot_is_embedded() {
             term: 1,
             metadata: Bytes::new(),
             chunk_bytes,
-            parts: vec![Part { name, bytes, digest, chunk_crc32c }],
+            parts: vec![Part { name, bytes, digest, chunk_crc32c, mode: 0 }],
             created_at: UnixTime::from_millis(1),
         };
-        let meta = store.insert(&manifest, vec![content.clone()], Instant::from_millis(1)).unwrap();
+        let meta = StoredManifest::encode(manifest).unwrap();
+        catalog.add(&meta, || store.insert(&meta, vec![content.clone()])).unwrap();
         let mut frame = Envelope::default();
         assert_eq!(snapshots.embed(meta.id, &mut frame).is_ok(), is_small);
         let parts = frame.embedded.map(|embedded| embedded.parts);

@@ -11,11 +11,11 @@
 #![allow(clippy::print_stdout)]
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures::StreamExt;
 use object_store::aws::AmazonS3Builder;
-use ratoon_snapshot::objects::ObjectSnapshotStore;
-use ratoon_snapshot::{Config, SnapshotInfo, Transfers};
+use ratoon_snapshot::store::{ObjectSnapshotStore, SnapshotStore};
+use ratoon_snapshot::{Config, Offer, SnapshotInfo, Transfers};
 use tokio::task::block_in_place;
 
 const USAGE: &str = "usage: bucket (upload | pull) WORK DIRECTORY [BYTES_PER_SECOND]";
@@ -26,20 +26,30 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [verb, work, directory, rate @ ..] = &arguments[..] else { return Err(USAGE.into()) };
     let objects = Arc::new(AmazonS3Builder::from_env().build()?);
     let bucket = ObjectSnapshotStore::new(objects, "snapshots".into());
-    let config = Config::new(1, "nobody pulls from here", work);
+    let mut config = Config::new(1, "nobody pulls from here", work);
     config.receiving.set_rate(rate.first().map_or(Ok(0), |rate| rate.parse())?);
-    let transfers = Transfers::start(config, bucket.clone())?;
+    if verb == "upload" {
+        config.store = Some(Arc::new(bucket.clone()));
+    }
+    let transfers = Transfers::start(config, bucket.clone()).await?;
+
     match verb.as_str() {
         "upload" => {
-            let snapshot =
-                block_in_place(|| transfers.save_directory(SnapshotInfo::default(), directory))?;
-            bucket.upload(&snapshot).await?;
+            let index = transfers.snapshots().first().map_or(1, |newest| newest.index() + 1);
+            let info = SnapshotInfo::new(index, 0);
+            let snapshot = block_in_place(|| transfers.save_directory(info, directory))?;
             println!("uploaded {}", snapshot.id());
         }
         "pull" => {
-            let latest = *bucket.list().await?.first().ok_or("the bucket has no snapshot")?;
+            let mut offers = Vec::new();
+            for id in block_in_place(|| bucket.list())? {
+                offers.push(bucket.offer(id).await?);
+            }
+            let newest =
+                offers.into_iter().max_by_key(Offer::index).ok_or("the bucket has no snapshot")?;
+
             tokio::spawn(show_progress(transfers.clone()));
-            let snapshot = transfers.pull(bucket.offer(latest).await?).await?;
+            let snapshot = transfers.pull(newest).await?;
             block_in_place(|| transfers.restore(&snapshot, directory))?;
             if let Some(status) = transfers.status() {
                 println!("resumed from {}", status.resumed_from_bytes);
@@ -51,13 +61,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 async fn show_progress(transfers: Transfers) {
-    loop {
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        if let Some(status) = transfers.status() {
-            println!(
-                "{} of {} bytes {}",
-                status.done_bytes, status.total_bytes, status.stall_reason
-            );
-        }
+    let mut progress = transfers.progress();
+    while let Some(now) = progress.next().await {
+        println!(
+            "{} of {} bytes {}",
+            now.done_bytes,
+            now.total_bytes,
+            now.stall_reason.unwrap_or_default()
+        );
     }
 }

@@ -1,20 +1,23 @@
-//! A replicated directory on openraft, whose snapshots travel out of band.
+//! A replicated directory on openraft 0.10, whose snapshots travel out of band. Its records are in
+//! one large file, which is changed in place.
 //!
 //! ```sh
-//! cargo run -p ratoon-snapshot --example directory --features openraft,testing
+//! cargo run -p ratoon-snapshot --example directory --features openraft-0-10,testing
 //! ```
 //!
-//! Each record is a file that never changes. So a snapshot consists of hard links, and the snapshots
-//! of different leaders share their files. The places that use the library are numbered.
-//! `story/mod.rs` starts `Transfers`, and causes the faults.
+//! This file is one node. The numbered comments mark the calls that the documentation of
+//! `ratoon_snapshot::openraft` lists. `story/` has a log and an RPC that stand in for yours, and the
+//! driver that starts the nodes and causes the faults.
 
+#[path = "story/openraft_log.rs"]
+mod raft_log;
 mod story;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::ops::RangeBounds;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,103 +27,249 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::{
-    EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder,
-    RaftStateMachine,
-};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use openraft::{BasicNode, EntryPayload, SnapshotPolicy};
 use parking_lot::Mutex;
-use ratoon_snapshot::{
-    Config, Digest, NodeId, Snapshot, SnapshotId, Transfers, openraft as snapshots,
+use raft_log::Log;
+use ratoon_snapshot::openraft::v0_10 as snapshots;
+use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
+use ratoon_snapshot::{Config, Snapshot, Transfers};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use story::rpc::{self, Endpoint};
+use story::{
+    Command, Example, FOUNDERS, LOG_ENTRIES_KEPT, Put, Result, SNAPSHOT_EVERY, Setup, Status,
+    VALUE_BYTES,
 };
-use serde::{Deserialize, Serialize};
-use story::{Cluster, FOUNDERS, Process, Result};
-use tokio::runtime::Handle;
-use tokio::task::block_in_place;
+use tokio::task::spawn_blocking;
 
-/// A follower that is further behind than this needs a snapshot.
-const LOG_ENTRIES_KEPT: u64 = 16;
-
-fn main() -> Result<()> {
-    story::play(Nodes::default())
-}
-
-#[test]
-fn a_node_joins_through_cuts_crashes_and_an_election() -> Result<()> {
-    main()
-}
+/// The directory of the live state. It has the next two files.
+const STATE: &str = "state";
+/// The values, in the order of their keys.
+const RECORDS: &str = "records";
+/// The id of the last applied entry, and the membership after it.
+const APPLIED: &str = "applied";
 
 openraft::declare_raft_types!(Types: D = Put, R = ());
 
-type Raft = openraft::Raft<Types, Directory>;
-/// 1. openraft passes handles around, never the data.
+type Raft = openraft::Raft<Types, StateMachine>;
+/// openraft passes handles around, never the data.
 type RaftSnapshot = SnapshotOf<Types, Snapshot>;
 
-#[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
-#[error("put {key}")]
-struct Put {
-    key: u64,
-    value: Vec<u8>,
+impl fmt::Display for Put {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "put {}", self.first_key)
+    }
 }
 
-// ---- The state machine.
+fn main() -> Result<()> {
+    story::play(Example { file: RECORDS, digest }, run_node)
+}
 
-/// `state/records/KEY` has a value, and `state/applied` the last log id and the membership.
+#[test]
+fn nodes_join_through_crashes_and_elections() -> Result<()> {
+    main()
+}
+
+// ---- The node.
+
+async fn run_node(setup: Setup) -> Result<()> {
+    let mut config = Config::new(setup.id, &setup.address, setup.directory.join("snapshots"));
+    // A node that has fallen behind then pulls only the blocks that its own file lacks.
+    config.reuse_from = Some(setup.directory.join(STATE));
+    let transfers = Transfers::start(config, tcp()).await?;
+    tokio::spawn(serve_tcp(setup.listener()?, transfers.clone()));
+    setup.show(&transfers)?;
+
+    let raft = start_raft(&setup, &transfers).await?;
+    serve(&setup.endpoint(setup.id), &raft, &transfers)?;
+
+    // 6. The log must reach back to each snapshot that is in flight, so we purge it ourselves.
+    loop {
+        let wanted = status(&raft).applied.saturating_sub(LOG_ENTRIES_KEPT);
+        snapshots::purge_log(&raft, &transfers, wanted).await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn start_raft(setup: &Setup, transfers: &Transfers) -> Result<Raft> {
+    let config = openraft::Config {
+        heartbeat_interval: 500,
+        election_timeout_min: 2_000,
+        election_timeout_max: 3_000,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
+        // Leaves the purging to step 6.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        ..Default::default()
+    };
+    let network = Network { setup: setup.clone(), transfers: transfers.clone() };
+    let log = Log::open(&setup.directory.join("log.db"))?;
+    let directory = Directory::open(setup.directory.join(STATE), transfers.clone())?;
+    let state = StateMachine(Arc::new(Mutex::new(directory)));
+    let raft = Raft::new(setup.id, Arc::new(config), network, log, state).await?;
+
+    if setup.id == FOUNDERS[0] && !raft.is_initialized().await? {
+        raft.initialize(BTreeMap::from(FOUNDERS.map(|id| (id, BasicNode::default())))).await?;
+    }
+    Ok(raft)
+}
+
+fn serve(rpc: &Endpoint, raft: &Raft, transfers: &Transfers) -> Result<()> {
+    // 5. The first offer starts the pull, and a later one finds the snapshot and installs it.
+    let both = (raft.clone(), transfers.clone());
+    rpc.serve("snapshot", &both, |(raft, transfers), request| async move {
+        Ok(snapshots::receive(&raft, &transfers, request).await?)
+    })?;
+
+    rpc.serve("append", raft, |raft, request| async move {
+        Ok(raft.append_entries(request).await?.map_err(StreamAppendError::from))
+    })?;
+    rpc.serve("vote", raft, |raft, request| async move { Ok(raft.vote(request).await?) })?;
+    rpc.serve("transfer", raft, |raft, request| async move {
+        Ok(raft.handle_transfer_leader(request).await?)
+    })?;
+    rpc.serve("command", raft, execute)
+}
+
+async fn execute(raft: Raft, command: Command) -> Result<Status> {
+    match command {
+        Command::Status => {}
+        Command::Put(put) => drop(raft.client_write(put).await?),
+        Command::AddLearner(id) => drop(raft.add_learner(id, BasicNode::default(), false).await?),
+        Command::TransferLeader(id) => raft.trigger().transfer_leader(id).await?,
+    }
+    Ok(status(&raft))
+}
+
+fn status(raft: &Raft) -> Status {
+    let metrics = raft.metrics().borrow_watched().clone();
+    Status {
+        is_leader: metrics.state.is_leader(),
+        term: metrics.current_term,
+        compacted: metrics.purged.map_or(0, |id| id.index()),
+        applied: metrics.last_applied.map_or(0, |id| id.index()),
+        last_index: metrics.last_log_index.unwrap_or(0),
+    }
+}
+
+// ---- The state. Its methods block.
+
 struct Directory {
     path: PathBuf,
     applied: SnapshotMetaOf<Types>,
-    /// The snapshot that was last built or installed.
-    current: Option<SnapshotId>,
+    /// The snapshot that was last built or installed. The store keeps it while this handle exists.
+    current: Option<Snapshot>,
     transfers: Transfers,
 }
 
 impl Directory {
     fn open(path: PathBuf, transfers: Transfers) -> io::Result<Directory> {
-        // The node has crashed between the two renames of `install_snapshot`.
-        if !path.exists() && path.with_extension("old").exists() {
-            fs::rename(path.with_extension("new"), &path)?;
-        }
-        fs::create_dir_all(path.join("records"))?;
-        let applied = match fs::read(path.join("applied")) {
+        fs::create_dir_all(&path)?;
+        File::options().create(true).append(true).open(path.join(RECORDS))?;
+
+        let applied = match fs::read(path.join(APPLIED)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Default::default(),
-            json => serde_json::from_slice(&json?)?,
+            bytes => rpc::decode(&bytes?)?,
         };
         Ok(Directory { path, applied, current: None, transfers })
     }
 
-    /// 2. No entry is applied meanwhile, so the directory is consistent. Only new files are read.
-    fn save(&mut self) -> io::Result<Snapshot> {
-        let info = snapshots::info::<Types>(&self.applied)?;
-        let snapshot = block_in_place(|| self.transfers.save_directory(info, &self.path))?;
-        self.current = Some(snapshot.id());
-        Ok(snapshot)
-    }
+    /// After a crash in the middle, openraft applies the entry again, which does no harm.
+    fn apply(&mut self, entry: EntryOf<Types>) -> io::Result<()> {
+        match entry.payload {
+            EntryPayload::Normal(Put { first_key, values }) => {
+                let records = File::options().write(true).open(self.path.join(RECORDS))?;
+                records.write_all_at(&values.0, u64::from(first_key) * VALUE_BYTES as u64)?;
+                records.sync_data()?;
+            }
+            EntryPayload::Membership(members) => {
+                self.applied.last_membership =
+                    StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
+            }
+            EntryPayload::Blank => {}
+        }
+        self.applied.last_log_id = Some(entry.log_id);
 
-    /// Writes a file. It always makes a new file, so hard links to the old file keep their content.
-    fn write(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        // The temporary file is outside the directory, so that no snapshot includes it.
         let temporary = self.path.with_extension("tmp");
         let mut file = File::create(&temporary)?;
-        file.write_all(content)?;
+        file.write_all(&rpc::encode(&self.applied)?)?;
         file.sync_all()?;
-        let target = self.path.join(name);
-        fs::rename(temporary, &target)?;
-        File::open(target.with_file_name(""))?.sync_all()
+        fs::rename(temporary, self.path.join(APPLIED))?;
+        File::open(&self.path)?.sync_all()
+    }
+
+    /// 1. No entry is applied meanwhile, so the copy is consistent. A state that can make a
+    ///    checkpoint should save that instead, and let the writes go on.
+    fn save(&mut self) -> io::Result<RaftSnapshot> {
+        let info = snapshots::info::<Types>(&self.applied)?;
+        let snapshot = self.transfers.save_directory(info, &self.path)?;
+        self.current = Some(snapshot.clone());
+        snapshots::with_meta::<Types>(snapshot)
+    }
+
+    /// 2. The two directories are swapped in one atomic step, so a crash leaves the old state or the
+    ///    new one.
+    fn install(&mut self, meta: SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
+        // A crash may have left a restore behind.
+        let other = self.path.with_extension("swap");
+        if other.exists() {
+            fs::remove_dir_all(&other)?;
+        }
+        self.transfers.restore(&snapshot, &other)?;
+
+        renameat_with(CWD, &other, CWD, &self.path, RenameFlags::EXCHANGE)?;
+        File::open(self.path.with_file_name(""))?.sync_all()?;
+        self.applied = meta;
+        self.current = Some(snapshot);
+
+        fs::remove_dir_all(other)
+    }
+
+    /// 3. After a restart, or if the store has found the snapshot corrupt, a new one takes its place.
+    fn current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
+        match self.current.as_ref().and_then(|current| self.transfers.snapshot(current.id())) {
+            Some(snapshot) => snapshots::with_meta::<Types>(snapshot).map(Some),
+            None if self.applied.last_log_id.is_none() => Ok(None),
+            None => self.save().map(Some),
+        }
     }
 }
 
-impl RaftStateMachine<Types> for Directory {
+/// Lets the story compare the records of two nodes.
+fn digest(node_directory: &Path) -> Result<blake3::Hash> {
+    Ok(blake3::hash(&fs::read(node_directory.join(STATE).join(RECORDS))?))
+}
+
+// ---- The state machine. It moves all work on the state off the async threads.
+
+#[derive(Clone)]
+struct StateMachine(Arc<Mutex<Directory>>);
+
+impl StateMachine {
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Directory) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let directory = self.0.clone();
+        spawn_blocking(move || work(&mut directory.lock())).await?
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Snapshot;
-    type SnapshotBuilder = Saved;
+    type SnapshotBuilder = StateMachine;
 
     async fn applied_state(
         &mut self,
     ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-        Ok((self.applied.last_log_id, self.applied.last_membership.clone()))
+        let applied = self.run(|directory| Ok(directory.applied.clone())).await?;
+        Ok((applied.last_log_id, applied.last_membership))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
@@ -128,18 +277,7 @@ impl RaftStateMachine<Types> for Directory {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            self.applied.last_log_id = Some(entry.log_id);
-            match entry.payload {
-                EntryPayload::Normal(Put { key, value }) => {
-                    block_in_place(|| self.write(&format!("records/{key}"), &value))?;
-                }
-                EntryPayload::Membership(members) => {
-                    self.applied.last_membership =
-                        StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
-                }
-                EntryPayload::Blank => {}
-            }
-            block_in_place(|| self.write("applied", &serde_json::to_vec(&self.applied)?))?;
+            self.run(|directory| directory.apply(entry)).await?;
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -147,107 +285,59 @@ impl RaftStateMachine<Types> for Directory {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Saved {
-        Saved(Some(self.save()))
+    async fn get_snapshot_builder(&mut self) -> StateMachine {
+        self.clone()
     }
 
-    /// 3. After a restart, or if the snapshot was found corrupt, a new one takes its place.
-    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        let snapshot = match self.current.and_then(|id| self.transfers.snapshot(id)) {
-            Some(snapshot) => snapshot,
-            None if self.applied.last_log_id.is_none() => return Ok(None),
-            None => self.save()?,
-        };
-        snapshots::with_meta::<Types>(snapshot).map(Some)
-    }
-
-    /// 4. The snapshot is complete, verified and on disk.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<Types>,
         snapshot: Snapshot,
     ) -> io::Result<()> {
-        let [old, new] = ["old", "new"].map(|extension| self.path.with_extension(extension));
-        block_in_place(|| {
-            [&old, &new]
-                .into_iter()
-                .filter(|path| path.exists())
-                .try_for_each(fs::remove_dir_all)?;
-            self.transfers.restore(&snapshot, &new)?;
-            fs::create_dir_all(new.join("records"))?;
-            fs::rename(&self.path, &old)?;
-            fs::rename(&new, &self.path)?;
-            File::open(self.path.with_file_name(""))?.sync_all()
-        })?;
-        self.applied = meta.clone();
-        self.current = Some(snapshot.id());
-        Ok(())
+        let meta = meta.clone();
+        self.run(|directory| directory.install(meta, snapshot)).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
+        self.run(Directory::current_snapshot).await
     }
 }
 
-struct Saved(Option<io::Result<Snapshot>>);
-
-impl RaftSnapshotBuilder<Types> for Saved {
+impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        snapshots::with_meta::<Types>(self.0.take().expect("a builder is used once")?)
+        self.run(Directory::save).await
     }
 }
 
-// ---- The network. Calls of functions stand for RPCs.
+// ---- The network.
 
-#[derive(Clone)]
-struct Node {
-    raft: Raft,
-    transfers: Transfers,
-    runtime: Handle,
-}
-
-type Running = Arc<Mutex<BTreeMap<NodeId, Node>>>;
-
-#[derive(Clone)]
 struct Network {
-    running: Running,
-    /// The transfers of the calling node.
+    setup: Setup,
     transfers: Transfers,
-    target: NodeId,
-}
-
-impl Network {
-    /// Runs a handler on the runtime of the target.
-    async fn call<
-        T: Send + 'static,
-        E: Into<Box<dyn std::error::Error + Send + Sync>> + Send + 'static,
-        F,
-    >(
-        &self,
-        handler: impl FnOnce(Node) -> F,
-    ) -> std::result::Result<T, Unreachable<Types>>
-    where
-        F: Future<Output = std::result::Result<T, E>> + Send + 'static,
-    {
-        let node = self.running.lock().get(&self.target).cloned();
-        let answer = async {
-            let node = node.ok_or(io::ErrorKind::ConnectionRefused)?;
-            node.runtime.clone().spawn(handler(node)).await?.map_err(io::Error::other)
-        };
-        answer.await.map_err(|error: io::Error| Unreachable::new(&error))
-    }
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Network;
+    type Network = Peer;
 
-    async fn new_client(&mut self, target: NodeId, _: &BasicNode) -> Network {
-        Network { target, ..self.clone() }
+    async fn new_client(&mut self, id: u64, _: &BasicNode) -> Peer {
+        Peer { id, rpc: self.setup.endpoint(id), transfers: self.transfers.clone() }
     }
 }
 
-impl RaftNetworkV2<Types> for Network {
+struct Peer {
+    id: u64,
+    rpc: Endpoint,
+    transfers: Transfers,
+}
+
+type RpcResult<T> = std::result::Result<T, RPCError<Types>>;
+
+impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = Snapshot;
 
-    /// 5. The RPC carries only an offer, and is resent until the follower has pulled the files.
+    /// 4. The RPC carries only an offer, and is repeated until the follower has pulled the files.
     async fn full_snapshot(
         &mut self,
         vote: VoteOf<Types>,
@@ -255,190 +345,38 @@ impl RaftNetworkV2<Types> for Network {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> std::result::Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let rpc = |request| {
-            self.call(|node| async move {
-                snapshots::receive(&node.raft, &node.transfers, request).await
-            })
-        };
-        snapshots::send(&self.transfers, self.target, vote, snapshot, cancel, rpc).await
+        let call = |request| self.rpc.call("snapshot", request);
+        snapshots::send(&self.transfers, &self.id, vote, snapshot, cancel, call).await
     }
 
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> std::result::Result<AppendResult<Types>, RPCError<Types>> {
-        Ok(self.call(|node| async move { node.raft.append_entries(request).await }).await?)
+    ) -> RpcResult<AppendResult<Types>> {
+        // Unlike `AppendResult`, this type can be serialized.
+        let result: StreamAppendResult<Types> =
+            self.rpc.call("append", request).await.map_err(unreachable)?;
+        Ok(result.map_err(Into::into))
     }
 
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
         _: RPCOption,
-    ) -> std::result::Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(|node| async move { node.raft.vote(request).await }).await?)
+    ) -> RpcResult<VoteResponse<Types>> {
+        self.rpc.call("vote", request).await.map_err(unreachable)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<Types>> {
+        self.rpc.call("transfer", request).await.map_err(unreachable)
     }
 }
 
-/// 6. The log must reach back to each snapshot that is in flight, so we purge it ourselves.
-async fn keep_log_short(raft: Raft, transfers: Transfers) -> Result<()> {
-    loop {
-        let applied = raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index());
-        snapshots::purge_log(&raft, &transfers, applied.saturating_sub(LOG_ENTRIES_KEPT)).await?;
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-// ---- The log. It stands for a log on disk: it survives the crashes of the story.
-
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Logged>>);
-
-#[derive(Default)]
-struct Logged {
-    vote: Option<VoteOf<Types>>,
-    purged: Option<LogIdOf<Types>>,
-    entries: BTreeMap<u64, EntryOf<Types>>,
-}
-
-impl RaftLogReader<Types> for Log {
-    async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<EntryOf<Types>>>
-    where
-        R: RangeBounds<u64> + Clone + Debug + Send,
-    {
-        Ok(self.0.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
-    }
-
-    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        Ok(self.0.lock().vote)
-    }
-}
-
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Log;
-
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let log = self.0.lock();
-        let last = log.entries.values().next_back().map(|entry| entry.log_id);
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
-    }
-
-    async fn get_log_reader(&mut self) -> Log {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        self.0.lock().vote = Some(*vote);
-        Ok(())
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
-    where
-        I: IntoIterator<Item = EntryOf<Types>> + Send,
-    {
-        self.0
-            .lock()
-            .entries
-            .extend(entries.into_iter().map(|entry| (entry.log_id.index(), entry)));
-        flushed.io_completed(Ok(()));
-        Ok(())
-    }
-
-    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
-        self.0.lock().entries.retain(|index, _| Some(*index) <= last.map(|id| id.index()));
-        Ok(())
-    }
-
-    async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
-        let mut log = self.0.lock();
-        log.purged = Some(last);
-        log.entries.retain(|index, _| *index > last.index());
-        Ok(())
-    }
-}
-
-// ---- What the story needs.
-
-#[derive(Default)]
-struct Nodes {
-    running: Running,
-    logs: BTreeMap<NodeId, Log>,
-}
-
-impl Nodes {
-    fn node(&self, id: NodeId) -> Result<Node> {
-        Ok(self.running.lock().get(&id).cloned().ok_or("it is not running")?)
-    }
-}
-
-impl Cluster for Nodes {
-    /// 7. Records are hard-linked instead of copied, and records that a node already has are not
-    ///    pulled.
-    fn configure(config: &mut Config, directory: &Path) {
-        config.is_immutable = |name| name.starts_with("records/");
-        config.reuse_from = Some(directory.join("state"));
-    }
-
-    fn start(&mut self, id: NodeId, process: &Process) -> Result<()> {
-        let config = openraft::Config {
-            heartbeat_interval: 200,
-            election_timeout_min: 1_000,
-            election_timeout_max: 2_000,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(4),
-            max_in_snapshot_log_to_keep: u64::MAX,
-            ..Default::default()
-        };
-        let Process { runtime, transfers, directory } = process;
-        let is_new_cluster = self.logs.is_empty();
-        let log = self.logs.entry(id).or_default().clone();
-        let state = Directory::open(directory.join("state"), transfers.clone())?;
-        let network =
-            Network { running: self.running.clone(), transfers: transfers.clone(), target: id };
-        let raft = runtime.block_on(Raft::new(id, Arc::new(config), network, log, state))?;
-        if is_new_cluster {
-            let members = BTreeMap::from(FOUNDERS.map(|id| (id, BasicNode::default())));
-            runtime.block_on(raft.initialize(members))?;
-        }
-        runtime.spawn(keep_log_short(raft.clone(), transfers.clone()));
-        let node = Node { raft, transfers: transfers.clone(), runtime: runtime.handle().clone() };
-        self.running.lock().insert(id, node);
-        Ok(())
-    }
-
-    fn stop(&mut self, id: NodeId) {
-        self.running.lock().remove(&id);
-    }
-
-    fn leader(&self) -> Option<NodeId> {
-        let running = self.running.lock();
-        let leads = |node: &Node| node.raft.metrics().borrow_watched().state.is_leader();
-        running.iter().find(|(_, node)| leads(node)).map(|(id, _)| *id)
-    }
-
-    fn put(&self, leader: NodeId, key: u64, value: Vec<u8>) -> Result<()> {
-        let Node { raft, runtime, .. } = self.node(leader)?;
-        runtime.block_on(raft.client_write(Put { key, value }))?;
-        Ok(())
-    }
-
-    fn add_learner(&self, leader: NodeId, learner: NodeId) -> Result<()> {
-        let Node { raft, runtime, .. } = self.node(leader)?;
-        runtime.block_on(raft.add_learner(learner, BasicNode::default(), false))?;
-        Ok(())
-    }
-
-    fn elect(&self, id: NodeId) -> Result<()> {
-        let Node { raft, runtime, .. } = self.node(id)?;
-        Ok(runtime.block_on(raft.trigger().elect(false))?)
-    }
-
-    fn read(directory: &Path) -> Result<BTreeMap<u64, Digest>> {
-        let mut records = BTreeMap::new();
-        for file in fs::read_dir(directory.join("state/records"))? {
-            let file = file?;
-            let key = file.file_name().to_string_lossy().parse()?;
-            records.insert(key, Digest::of(&fs::read(file.path())?));
-        }
-        Ok(records)
-    }
+fn unreachable(error: io::Error) -> RPCError<Types> {
+    Unreachable::new(&error).into()
 }

@@ -4,319 +4,335 @@
 //! cargo run -p ratoon-snapshot --example sqlite --features raft-rs,testing
 //! ```
 //!
-//! `Node` is an ordinary raft-rs node. The five places where it uses the library are numbered.
-//! `story/mod.rs` starts `Transfers`, and causes the faults.
+//! This file is one node. The numbered comments are the six steps in the documentation of
+//! `ratoon_snapshot::raft_rs`. `story/` has a log and an RPC that stand in for yours, and the driver
+//! that starts the nodes and causes the faults.
 
+#[path = "story/raft_rs_log.rs"]
+mod raft_log;
 mod story;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use protobuf::Message as _;
 use raft::StateRole;
 use raft::prelude::*;
-use raft::storage::MemStorage;
+use raft_log::Log;
 use ratoon_snapshot::raft_rs::{self, Gate, SnapshotStorage};
-use ratoon_snapshot::{Digest, NodeId, Snapshot, Transfers};
+use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
+use ratoon_snapshot::{Snapshot, Transfers};
+use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
-use story::{Cluster, FOUNDERS, Process, Result};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use story::rpc::{self, Blob};
+use story::{
+    Command, Example, FOUNDERS, LOG_ENTRIES_KEPT, Put, Result, Setup, Status, VALUE_BYTES,
+};
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 
+/// The directory of the live database, or of a restored one.
+const STATE: &str = "state";
 const DATABASE: &str = "state.db";
 const TICK: Duration = Duration::from_millis(100);
-/// A follower that is further behind than this needs a snapshot.
-const LOG_ENTRIES_KEPT: u64 = 16;
 
 fn main() -> Result<()> {
-    story::play(Nodes::default())
+    story::play(Example { file: DATABASE, digest }, run_node)
 }
 
 #[test]
-fn a_node_joins_through_cuts_crashes_and_an_election() -> Result<()> {
+fn nodes_join_through_crashes_and_elections() -> Result<()> {
     main()
 }
 
-// ---- The state machine.
+async fn run_node(setup: Setup) -> Result<()> {
+    let snapshots = setup.directory.join("snapshots");
+    let mut config = ratoon_snapshot::Config::new(setup.id, &setup.address, snapshots);
+    // A node that has fallen behind then pulls only the pages that its database lacks.
+    config.reuse_from = Some(setup.directory.join(STATE));
+    let transfers = Transfers::start(config, tcp()).await?;
+    tokio::spawn(serve_tcp(setup.listener()?, transfers.clone()));
+    setup.show(&transfers)?;
 
-struct Database {
-    path: PathBuf,
-    connection: Connection,
-}
+    let (events, inbox) = mpsc::channel();
+    let rpc = setup.endpoint(setup.id);
+    rpc.serve("message", &events, |events, Blob(message)| async move {
+        Ok(events.send(Event::Message(Message::parse_from_bytes(&message)?.into()))?)
+    })?;
+    rpc.serve("command", &events, |events, command| async move {
+        let (reply, replied) = oneshot::channel();
+        events.send(Event::Command(command, reply))?;
+        replied.await?
+    })?;
 
-impl Database {
-    fn open(path: PathBuf) -> Result<Database> {
-        let connection = Connection::open(&path)?;
-        connection.execute_batch(
-            "CREATE TABLE IF NOT EXISTS records (key INTEGER PRIMARY KEY, value BLOB);
-             CREATE TABLE IF NOT EXISTS applied AS SELECT 0 AS log_index;",
-        )?;
-        Ok(Database { path, connection })
-    }
-
-    fn applied(&self) -> Result<u64> {
-        let query = "SELECT log_index FROM applied";
-        Ok(self.connection.query_row(query, [], |row| row.get::<_, i64>(0))? as u64)
-    }
-
-    /// Applies a command, which is a key of eight bytes and a value. Other entries have no command.
-    fn apply(&mut self, index: u64, command: &[u8]) -> Result<()> {
-        let transaction = self.connection.transaction()?;
-        if let Some((key, value)) = command.split_first_chunk() {
-            let key = i64::from_be_bytes(*key);
-            transaction.execute("INSERT OR REPLACE INTO records VALUES (?, ?)", (key, value))?;
-        }
-        transaction.execute("UPDATE applied SET log_index = ?", [index as i64])?;
-        Ok(transaction.commit()?)
-    }
-
-    /// Writes a consistent copy.
-    fn export(&self, directory: &Path) -> std::io::Result<()> {
-        let target = directory.join(DATABASE);
-        let exported = self.connection.execute("VACUUM INTO ?", [target.to_string_lossy()]);
-        exported.map(drop).map_err(std::io::Error::other)
-    }
-
-    /// Replaces the database with a snapshot. The rename is atomic, so a crash leaves either the
-    /// old or the new database.
-    fn replace(&mut self, transfers: &Transfers, snapshot: &Snapshot) -> Result<()> {
-        let restored = self.path.with_file_name("restored");
-        if restored.exists() {
-            fs::remove_dir_all(&restored)?;
-        }
-        transfers.restore(snapshot, &restored)?;
-        fs::rename(restored.join(DATABASE), &self.path)?;
-        File::open(self.path.with_file_name(""))?.sync_all()?;
-        *self = Database::open(self.path.clone())?;
-        Ok(())
-    }
+    spawn_blocking(move || Node::open(setup, transfers)?.run(&inbox)).await?
 }
 
 // ---- The node.
 
 enum Event {
     Message(Box<Message>),
-    /// Runs on the thread of the node.
-    Call(Box<dyn FnOnce(&mut Node) + Send>),
+    Command(Command, oneshot::Sender<Result<Status>>),
 }
 
-type Network = Arc<Mutex<BTreeMap<NodeId, Sender<Event>>>>;
-
 struct Node {
-    raft: RawNode<SnapshotStorage<MemStorage>>,
-    gate: Gate,
-    transfers: Transfers,
+    setup: Setup,
+    raft: RawNode<SnapshotStorage<Log>>,
+    /// It prepares a snapshot by restoring it into a temporary directory.
+    gate: Gate<TempDir>,
     database: Database,
-    network: Network,
 }
 
 impl Node {
-    /// Opens a node. `log` stands for a log on disk: it survives the crashes of the story.
-    fn open(id: NodeId, log: MemStorage, process: &Process, network: Network) -> Result<Node> {
-        let transfers = process.transfers.clone();
-        let mut database = Database::open(process.directory.join(DATABASE))?;
-        // The node has crashed in the middle of step 4.
-        let log_start = log.first_index()? - 1;
-        if database.applied()? < log_start {
-            let snapshot =
-                transfers.snapshots().into_iter().find(|stored| stored.index() == log_start);
-            database.replace(&transfers, &snapshot.ok_or("the snapshot of the log is missing")?)?;
+    fn open(setup: Setup, transfers: Transfers) -> Result<Node> {
+        // A crash may have left a restore behind.
+        let scratch = setup.directory.join("scratch");
+        if scratch.exists() {
+            fs::remove_dir_all(&scratch)?;
         }
-        let applied = database.applied()?;
-        let config = Config { id, applied, pre_vote: true, ..Config::default() };
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        fs::create_dir(&scratch)?;
+        let restore = move |transfers: &Transfers, snapshot: &Snapshot| {
+            let restored = TempDir::new_in(&scratch)?;
+            transfers.restore(snapshot, restored.path().join(STATE))?;
+            Ok(restored)
+        };
 
-        // 1. The gate wraps the storage, which then offers snapshots instead of containing them.
-        let gate = Gate::new(transfers.clone());
+        // 1. The database is durable, so it needs a snapshot only after a crash in step 5.
+        let mut log = Log::open(&setup.directory.join("log.db"))?;
+        let mut database = Database::open(setup.directory.join(STATE))?;
+        if database.applied()?.0 + 1 < log.first_index()? {
+            let snapshot = raft_rs::latest(&transfers, &log).ok_or("the snapshot is missing")?;
+            database.replace(restore(&transfers, &snapshot)?)?;
+        }
+        let (applied, members) = database.applied()?;
+        log.resume(applied, members);
+
+        // 2. The gate wraps the log, which then offers snapshots instead of containing them.
+        let gate = Gate::new(transfers, restore).with_durable_state();
+        let config =
+            Config { applied, pre_vote: true, max_size_per_msg: 1 << 20, ..Config::new(setup.id) };
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config, gate.storage(log), &logger)?;
-        Ok(Node { raft, gate, transfers, database, network })
+        Ok(Node { setup, raft, gate, database })
     }
 
     fn run(mut self, inbox: &Receiver<Event>) -> Result<()> {
         let mut next_tick = Instant::now();
         loop {
-            // 2. All messages pass through the gate. It parks a MsgSnapshot until the data is here.
-            match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
-                // An error only means that Raft has dropped the message.
-                Ok(Event::Message(message)) => drop(self.gate.step(&mut self.raft, *message)),
-                Ok(Event::Call(call)) => call(&mut self),
-                Err(RecvTimeoutError::Timeout) => {
-                    self.raft.tick();
-                    next_tick = Instant::now() + TICK;
-                }
-                Err(RecvTimeoutError::Disconnected) => return Ok(()),
-            }
-            self.gate.poll(&mut self.raft)?;
-            if self.raft.has_ready() {
-                self.handle_ready()?;
+            if next_tick <= Instant::now() {
+                self.raft.tick();
+                next_tick = Instant::now() + TICK;
             }
 
-            // 3. Snapshots are made on demand. With a large state, use another thread.
+            // 3. Messages pass through the gate, which parks a MsgSnapshot until its state is ready.
+            match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
+                Ok(Event::Message(message)) => warn(self.gate.step(&mut self.raft, *message)),
+                Ok(Event::Command(command, reply)) => drop(reply.send(self.execute(command))),
+                Err(_) => {}
+            }
+            warn(self.gate.poll(&mut self.raft));
+
+            // 4. Another thread copies the database as it is now, while this one goes on writing.
             if self.gate.wants_snapshot() {
+                let reader = self.database.begin_read()?;
                 let info = raft_rs::applied(&self.raft)?;
-                self.transfers.save_with(info, |directory| self.database.export(directory))?;
+                self.gate
+                    .save(info, move |target| export(&reader, target).map_err(io::Error::other));
+            }
+
+            if self.raft.has_ready() {
+                self.handle_ready()?;
             }
         }
     }
 
     fn handle_ready(&mut self) -> Result<()> {
-        let log = MemStorage::clone(self.raft.store());
         let mut ready = self.raft.ready();
-        self.send(ready.take_messages());
+        self.send(ready.take_messages())?;
 
-        // 4. A snapshot in a Ready is complete, verified and on disk.
+        // 5. The state is swapped after the log has recorded the snapshot.
+        self.raft.mut_store().persist(&ready)?;
         if !ready.snapshot().is_empty() {
-            let snapshot = self.gate.snapshot(ready.snapshot())?;
-            log.wl().apply_snapshot(ready.snapshot().clone())?;
-            self.database.replace(&self.transfers, &snapshot)?;
+            let restored = self.gate.take(ready.snapshot())?.ok_or("the snapshot is inline")?;
+            self.database.replace(restored)?;
         }
-        log.wl().append(ready.entries())?;
-        if let Some(hard_state) = ready.hs() {
-            log.wl().set_hardstate(hard_state.clone());
-        }
+        self.send(ready.take_persisted_messages())?;
         self.apply(ready.take_committed_entries())?;
-        self.send(ready.take_persisted_messages());
 
         let mut rest = self.raft.advance(ready);
-        if let Some(commit) = rest.commit_index() {
-            log.wl().mut_hard_state().commit = commit;
-        }
-        self.send(rest.take_messages());
+        self.send(rest.take_messages())?;
         self.apply(rest.take_committed_entries())?;
         self.raft.advance_apply();
 
-        // 5. The log must reach back to each snapshot that is in flight.
+        // 6. The log must reach back to each snapshot that is in flight.
         let wanted = self.raft.raft.raft_log.applied.saturating_sub(LOG_ENTRIES_KEPT);
         let limit = self.gate.compaction_limit(&self.raft, wanted);
-        Ok(log.wl().compact(limit)?)
+        self.raft.mut_store().compact(limit)
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<()> {
         for entry in entries {
+            let mut put = None;
             if entry.get_entry_type() == EntryType::EntryConfChange {
-                // The context repeats the id, which spares this example a protobuf decoder.
-                let learner = u64::from_be_bytes(entry.context[..].try_into()?);
-                let members = self.raft.apply_conf_change(&add_learner(learner))?;
-                self.raft.store().wl().set_conf_state(members);
-                self.database.apply(entry.index, &[])?;
-            } else {
-                self.database.apply(entry.index, &entry.data)?;
+                self.raft.apply_conf_change(&ConfChange::parse_from_bytes(&entry.data)?)?;
+            } else if !entry.data.is_empty() {
+                put = Some(rpc::decode(&entry.data)?);
             }
+
+            let members = self.raft.raft.prs().conf().to_conf_state();
+            self.database.apply(entry.index, &members, put)?;
         }
         Ok(())
     }
 
-    fn send(&self, messages: Vec<Message>) {
-        let network = self.network.lock();
+    /// Raft copes with messages that are lost or reordered.
+    fn send(&self, messages: Vec<Message>) -> Result<()> {
         for message in messages {
-            // Messages to a node that has crashed are lost.
-            if let Some(inbox) = network.get(&message.to) {
-                drop(inbox.send(Event::Message(Box::new(message))));
-            }
+            let peer = self.setup.endpoint(message.to);
+            let message = Blob(message.write_to_bytes()?);
+            tokio::spawn(async move { peer.call::<()>("message", message).await });
         }
-    }
-}
-
-fn add_learner(id: NodeId) -> ConfChange {
-    ConfChange { change_type: ConfChangeType::AddLearnerNode, node_id: id, ..Default::default() }
-}
-
-// ---- What the story needs.
-
-#[derive(Default)]
-struct Nodes {
-    network: Network,
-    logs: BTreeMap<NodeId, MemStorage>,
-    threads: BTreeMap<NodeId, JoinHandle<()>>,
-}
-
-impl Nodes {
-    fn call<T: Send + 'static>(
-        &self,
-        id: NodeId,
-        call: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> Result<T> {
-        let (answer, answered) = mpsc::channel();
-        let event = Event::Call(Box::new(move |node| drop(answer.send(call(node)))));
-        let inbox = self.network.lock().get(&id).cloned().ok_or("it is not running")?;
-        inbox.send(event).map_err(|_| "it has failed")?;
-        Ok(answered.recv()?)
-    }
-
-    /// Waits until the leader has applied what `propose` has appended.
-    fn commit(
-        &self,
-        leader: NodeId,
-        propose: impl FnOnce(&mut Node) -> raft::Result<()> + Send + 'static,
-    ) -> Result<()> {
-        let (term, index) = self.call(leader, |node| {
-            propose(node).map(|()| (node.raft.raft.term, node.raft.raft.raft_log.last_index()))
-        })??;
-        loop {
-            let (term_now, applied) =
-                self.call(leader, |node| (node.raft.raft.term, node.raft.raft.raft_log.applied))?;
-            if term_now != term {
-                return Err("the leader has changed".into());
-            }
-            if applied >= index {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
-
-impl Cluster for Nodes {
-    fn start(&mut self, id: NodeId, process: &Process) -> Result<()> {
-        let log = self.logs.entry(id).or_insert_with(|| match FOUNDERS.contains(&id) {
-            true => MemStorage::new_with_conf_state((FOUNDERS, [])),
-            false => MemStorage::new(),
-        });
-        let node = Node::open(id, log.clone(), process, self.network.clone())?;
-        let (sender, inbox) = mpsc::channel();
-        self.network.lock().insert(id, sender);
-        self.threads.insert(id, thread::spawn(move || node.run(&inbox).expect("the node works")));
         Ok(())
     }
 
-    fn stop(&mut self, id: NodeId) {
-        self.network.lock().remove(&id);
-        if let Some(thread) = self.threads.remove(&id) {
-            thread.join().expect("the node has worked");
+    fn execute(&mut self, command: Command) -> Result<Status> {
+        match command {
+            Command::Status => {}
+            Command::Put(put) => self.raft.propose(Vec::new(), rpc::encode(&put)?)?,
+            // raft-rs would silently replace the change with an empty entry.
+            Command::AddLearner(_) if self.raft.raft.has_pending_conf() => {
+                return Err("another change may be in flight".into());
+            }
+            Command::AddLearner(node_id) => {
+                let change_type = ConfChangeType::AddLearnerNode;
+                let change = ConfChange { change_type, node_id, ..Default::default() };
+                self.raft.propose_conf_change(Vec::new(), change)?;
+            }
+            Command::TransferLeader(id) => self.raft.transfer_leader(id),
         }
-    }
 
-    fn leader(&self) -> Option<NodeId> {
-        let leads = |node: &mut Node| node.raft.raft.state == StateRole::Leader;
-        FOUNDERS.into_iter().find(|id| self.call(*id, leads).unwrap_or(false))
-    }
-
-    fn put(&self, leader: NodeId, key: u64, value: Vec<u8>) -> Result<()> {
-        let command = [&key.to_be_bytes()[..], &value].concat();
-        self.commit(leader, |node| node.raft.propose(Vec::new(), command))
-    }
-
-    fn add_learner(&self, leader: NodeId, learner: NodeId) -> Result<()> {
-        let context = learner.to_be_bytes().to_vec();
-        self.commit(leader, move |node| {
-            node.raft.propose_conf_change(context, add_learner(learner))
+        let raft = &self.raft.raft;
+        Ok(Status {
+            is_leader: raft.state == StateRole::Leader,
+            term: raft.term,
+            compacted: raft.raft_log.first_index() - 1,
+            applied: raft.raft_log.applied,
+            last_index: raft.raft_log.last_index(),
         })
     }
+}
 
-    fn elect(&self, id: NodeId) -> Result<()> {
-        self.call(self.leader().ok_or("no leader")?, move |node| node.raft.transfer_leader(id))
+/// The gate or the leader retries whatever has failed.
+#[allow(clippy::print_stderr)]
+fn warn(result: std::result::Result<(), raft_rs::GateError>) {
+    if let Err(error) = result {
+        eprintln!("{error:?}");
+    }
+}
+
+// ---- The state machine.
+
+struct Database {
+    directory: PathBuf,
+    connection: Connection,
+}
+
+impl Database {
+    fn open(directory: PathBuf) -> Result<Database> {
+        fs::create_dir_all(&directory)?;
+        let connection = Connection::open(directory.join(DATABASE))?;
+        // With a WAL, a save does not block writes. Commits are synced, because the log is compacted.
+        connection.execute_batch(
+            "PRAGMA journal_mode = WAL;
+             PRAGMA synchronous = FULL;
+             CREATE TABLE IF NOT EXISTS records (key INTEGER PRIMARY KEY, value BLOB);",
+        )?;
+        connection.execute(
+            "CREATE TABLE IF NOT EXISTS applied AS SELECT 0 AS log_index, ? AS members",
+            [ConfState::from((FOUNDERS, [])).write_to_bytes()?],
+        )?;
+        Ok(Database { directory, connection })
     }
 
-    fn read(directory: &Path) -> Result<BTreeMap<u64, Digest>> {
-        let flags = OpenFlags::SQLITE_OPEN_READ_ONLY;
-        let connection = Connection::open_with_flags(directory.join(DATABASE), flags)?;
-        let mut query = connection.prepare("SELECT key, value FROM records")?;
-        let records = query.query_map([], |row| {
-            Ok((row.get::<_, i64>(0)? as u64, Digest::of(row.get_ref(1)?.as_blob()?)))
-        })?;
-        Ok(records.collect::<rusqlite::Result<_>>()?)
+    /// The index of the last applied entry, and the membership after it.
+    fn applied(&self) -> Result<(u64, ConfState)> {
+        let query = "SELECT log_index, members FROM applied";
+        let (index, members): (i64, Vec<u8>) =
+            self.connection.query_row(query, [], |row| row.try_into())?;
+        Ok((index as u64, ConfState::parse_from_bytes(&members)?))
     }
+
+    fn apply(&mut self, index: u64, members: &ConfState, put: Option<Put>) -> Result<()> {
+        let transaction = self.connection.transaction()?;
+        if let Some(Put { first_key, values }) = put {
+            let mut upsert = transaction.prepare(
+                "INSERT INTO records VALUES (?1, ?2) ON CONFLICT DO UPDATE SET value = ?2",
+            )?;
+            for record in (first_key..).zip(values.0.chunks(VALUE_BYTES)) {
+                upsert.execute(record)?;
+            }
+        }
+
+        let applied = (index as i64, members.write_to_bytes()?);
+        transaction.execute("UPDATE applied SET log_index = ?, members = ?", applied)?;
+        Ok(transaction.commit()?)
+    }
+
+    /// Opens a connection that sees no later writes. Its view is fixed by its first read.
+    fn begin_read(&self) -> Result<Connection> {
+        let reader = open_read_only(&self.directory)?;
+        reader.execute_batch("BEGIN")?;
+        reader.query_row("SELECT log_index FROM applied", [], |_| Ok(()))?;
+        Ok(reader)
+    }
+
+    /// Swaps the two directories in one atomic step. So a crash leaves the old database or the new
+    /// one, and never pairs one with the WAL of the other.
+    fn replace(&mut self, restored: TempDir) -> Result<()> {
+        let new = restored.path().join(STATE);
+        renameat_with(CWD, &new, CWD, &self.directory, RenameFlags::EXCHANGE)?;
+        File::open(self.directory.with_file_name(""))?.sync_all()?;
+
+        // An old connection notices that its file has moved, and leaves the new WAL alone.
+        *self = Database::open(self.directory.clone())?;
+
+        // `restored` now has the old database, and deleting a large file is slow.
+        thread::spawn(move || drop(restored));
+        Ok(())
+    }
+}
+
+/// A backup keeps each page in its place, so the snapshots of two nodes differ only in the pages that
+/// were written between them. `VACUUM INTO` would rewrite the pages.
+fn export(reader: &Connection, directory: &Path) -> Result<()> {
+    let mut copy = Connection::open(directory.join(DATABASE))?;
+    let all_pages = -1;
+    match Backup::new(reader, &mut copy)?.step(all_pages)? {
+        StepResult::Done => Ok(()),
+        other => Err(format!("the backup is incomplete: {other:?}").into()),
+    }
+}
+
+fn open_read_only(directory: &Path) -> rusqlite::Result<Connection> {
+    Connection::open_with_flags(directory.join(DATABASE), OpenFlags::SQLITE_OPEN_READ_ONLY)
+}
+
+/// Lets the story compare the records of two nodes.
+fn digest(node_directory: &Path) -> Result<blake3::Hash> {
+    let connection = open_read_only(&node_directory.join(STATE))?;
+    let mut query = connection.prepare("SELECT key, value FROM records ORDER BY key")?;
+    let mut records = query.query([])?;
+
+    let mut hasher = blake3::Hasher::new();
+    while let Some(record) = records.next()? {
+        hasher.update(&record.get::<_, u32>(0)?.to_be_bytes());
+        hasher.update(record.get_ref(1)?.as_blob()?);
+    }
+    Ok(hasher.finalize())
 }

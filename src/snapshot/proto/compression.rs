@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes};
 
 use crate::Instant;
 use crate::limits::KIB;
-use crate::proto::wire::WireError;
+use crate::wire::WireError;
 
 pub const BLOCK_BYTES: usize = 32 * KIB;
 pub const BLOCK_LENGTH_BYTES: usize = 4;
@@ -110,7 +110,7 @@ fn malformed_block(problem: &str) -> WireError {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::proto::sample::Content;
+    use crate::sample::Content;
 
     fn noise(bytes: usize) -> Vec<u8> {
         Content::random(1, &[bytes], 1).parts[0].to_vec()

@@ -32,6 +32,13 @@ pub enum PullRequest {
         snapshot: SnapshotId,
         ranges: Vec<ByteRange>,
     },
+    /// Like `Ranges`, but each frame has the [checksums](crate::reuse::block_sums) of its blocks in place
+    /// of its bytes. A source that cannot send them refuses this as `Malformed`.
+    Sums {
+        snapshot: SnapshotId,
+        block_bytes: u32,
+        ranges: Vec<ByteRange>,
+    },
     /// Two responses for one chunk did not match its CRC: the source should check its copy of the
     /// part.
     Suspect {
@@ -39,6 +46,17 @@ pub enum PullRequest {
         part: u32,
         chunk: u32,
     },
+}
+
+impl PullRequest {
+    pub fn snapshot(&self) -> SnapshotId {
+        match self {
+            PullRequest::Manifest { snapshot }
+            | PullRequest::Ranges { snapshot, .. }
+            | PullRequest::Sums { snapshot, .. }
+            | PullRequest::Suspect { snapshot, .. } => *snapshot,
+        }
+    }
 }
 
 /// The response of a source, before any raw data.
@@ -89,6 +107,12 @@ pub struct ChunkHeader {
     pub crc32c: u32,
     /// The data is in the blocks of [`compression`](super::compression).
     pub is_compressed: bool,
+}
+
+impl ChunkHeader {
+    pub(crate) fn range(&self) -> ByteRange {
+        ByteRange { part: self.part, offset: self.offset, bytes: u64::from(self.bytes) }
+    }
 }
 
 /// A set of chunk (or part) positions in `0..len`.

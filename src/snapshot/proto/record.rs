@@ -10,8 +10,10 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use crate::limits::{KIB, MIB, PULL_RECORD_BYTES_MAX};
-use crate::proto::{ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord};
-use crate::{Digest, SnapshotReference, TransferState, TransferStatus, UnixTime};
+use crate::{
+    ChunkSet, Digest, IncompletePart, PartialChunk, PullCounters, PullRecord, SnapshotReference,
+    TransferState, TransferStatus, UnixTime,
+};
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 5;

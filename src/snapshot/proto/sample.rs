@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::timing::Random;
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::manifest::{Manifest, Part, encode_manifest};
-use crate::proto::{ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord};
 use crate::{
-    ClusterId, Digest, SnapshotId, SnapshotReference, SnapshotSource, TransferState, UnixTime,
+    ChunkSet, ClusterId, Digest, IncompletePart, PartialChunk, PullCounters, PullRecord,
+    SnapshotId, SnapshotReference, SnapshotSource, TransferState, UnixTime,
 };
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
@@ -26,6 +26,7 @@ impl Content {
         let mut random = Random::new(seed);
         let parts: Vec<Bytes> = lengths.iter().map(|bytes| noise(&mut random, *bytes)).collect();
         let describe = |(number, bytes): (usize, &Bytes)| Part {
+            mode: 0,
             name: format!("{:06}.sst", number + 10),
             bytes: bytes.len() as u64,
             digest: Digest::of(bytes),

@@ -14,7 +14,9 @@ use prost::Message;
 use thiserror::Error;
 
 use super::{ByteRange, ChunkHeader, PullRequest, PullResponse, RefusalReason};
-use crate::limits::{CHUNK_BYTES_MAX, FRAME_BYTES_MAX, MANIFEST_BYTES_MAX, RANGES_PER_REQUEST_MAX};
+use crate::limits::{
+    BLOCK_BYTES_MIN, CHUNK_BYTES_MAX, FRAME_BYTES_MAX, MANIFEST_BYTES_MAX, RANGES_PER_REQUEST_MAX,
+};
 use crate::{Digest, SnapshotId, protobuf as wire};
 
 /// The reasons for a refusal. The position of a reason is its number on the wire.
@@ -61,20 +63,29 @@ fn pull_to_wire(request: &PullRequest) -> wire::RequestBody {
         PullRequest::Manifest { snapshot } => {
             Body::Manifest(wire::ManifestRequest { snapshot_id: id(snapshot) })
         }
-        PullRequest::Ranges { snapshot, ranges } => {
-            assert!(!ranges.is_empty() && ranges.len() <= RANGES_PER_REQUEST_MAX);
-            let ranges = ranges.iter().map(|range| wire::ByteRange {
-                part: range.part,
-                offset: range.offset,
-                length: range.bytes,
-            });
-            Body::Range(wire::RangeRequest { snapshot_id: id(snapshot), ranges: ranges.collect() })
+        PullRequest::Ranges { snapshot, ranges } => Body::Range(ranges_to_wire(snapshot, ranges)),
+        PullRequest::Sums { snapshot, block_bytes, ranges } => {
+            let of = ranges_to_wire(snapshot, ranges);
+            Body::Sums(wire::SumsRequest { of, block_bytes: *block_bytes })
         }
         PullRequest::Suspect { snapshot, part, chunk } => Body::Suspect(wire::SuspectPart {
             snapshot_id: id(snapshot),
             part: *part,
             chunk: *chunk,
         }),
+    }
+}
+
+fn ranges_to_wire(snapshot: &SnapshotId, ranges: &[ByteRange]) -> wire::RangeRequest {
+    assert!(!ranges.is_empty() && ranges.len() <= RANGES_PER_REQUEST_MAX);
+    let ranges = ranges.iter().map(|range| wire::ByteRange {
+        part: range.part,
+        offset: range.offset,
+        length: range.bytes,
+    });
+    wire::RangeRequest {
+        snapshot_id: Bytes::copy_from_slice(&snapshot.0),
+        ranges: ranges.collect(),
     }
 }
 
@@ -86,7 +97,17 @@ pub fn decode_pull_request(bytes: &[u8]) -> Result<PullRequest, WireError> {
         Body::Manifest(request) => {
             PullRequest::Manifest { snapshot: snapshot_id(&request.snapshot_id)? }
         }
-        Body::Range(request) => ranges_from_wire(&request)?,
+        Body::Range(request) => PullRequest::Ranges {
+            snapshot: snapshot_id(&request.snapshot_id)?,
+            ranges: ranges_from_wire(&request)?,
+        },
+        Body::Sums(wire::SumsRequest { of, block_bytes }) => {
+            if !(BLOCK_BYTES_MIN..=CHUNK_BYTES_MAX).contains(&block_bytes) {
+                return Err(bad_request("the length of its blocks is out of bounds"));
+            }
+            let snapshot = snapshot_id(&of.snapshot_id)?;
+            PullRequest::Sums { snapshot, block_bytes, ranges: ranges_from_wire(&of)? }
+        }
         Body::Suspect(request) => PullRequest::Suspect {
             snapshot: snapshot_id(&request.snapshot_id)?,
             part: request.part,
@@ -96,7 +117,7 @@ pub fn decode_pull_request(bytes: &[u8]) -> Result<PullRequest, WireError> {
     Ok(body)
 }
 
-fn ranges_from_wire(request: &wire::RangeRequest) -> Result<PullRequest, WireError> {
+fn ranges_from_wire(request: &wire::RangeRequest) -> Result<Vec<ByteRange>, WireError> {
     if request.ranges.is_empty() || request.ranges.len() > RANGES_PER_REQUEST_MAX {
         return Err(bad_request("the number of ranges is out of bounds"));
     }
@@ -108,10 +129,7 @@ fn ranges_from_wire(request: &wire::RangeRequest) -> Result<PullRequest, WireErr
         offset: range.offset,
         bytes: range.length,
     });
-    Ok(PullRequest::Ranges {
-        snapshot: snapshot_id(&request.snapshot_id)?,
-        ranges: ranges.collect(),
-    })
+    Ok(ranges.collect())
 }
 
 pub fn encode_pull_response(response: &PullResponse) -> Vec<u8> {

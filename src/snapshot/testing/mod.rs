@@ -15,10 +15,14 @@
 //! let advertised = &link.endpoints[0];
 //! # Ok(()) }
 //! ```
-#![allow(missing_docs, reason = "the names of counters and variants say it all")]
-#![allow(clippy::missing_errors_doc, reason = "only sockets can fail")]
+#![allow(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "only sockets and key generation can fail"
+)]
 
 #[cfg(feature = "testing-quic")]
 pub mod quic;
-pub mod tcp;
-pub mod udp;
+
+#[doc(no_inline)]
+pub use ratoon_snapshot_io::testing::{tcp, udp};

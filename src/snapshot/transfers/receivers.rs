@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::{Index, Instant, NodeId, SnapshotId};
+use ratoon_snapshot_proto::{Index, Instant, NodeId, SnapshotId};
 
 #[derive(Debug)]
 pub(super) struct Receivers {
@@ -69,8 +69,9 @@ impl Receivers {
 
 #[cfg(test)]
 mod tests {
+    use ratoon_snapshot_proto::Digest;
+
     use super::*;
-    use crate::Digest;
 
     #[test]
     fn only_data_keeps_the_log_from_the_last_entry_of_a_receiver() {

@@ -1,33 +1,54 @@
 //! Turns a state into a stored snapshot, and back.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use ratoon_snapshot_io::store::{BuildOptions, build_manifest, copy, link_or_copy, list_files};
+use ratoon_snapshot_proto::UnixTime;
+use ratoon_snapshot_proto::limits::MIB;
+use ratoon_snapshot_proto::manifest::{ManifestError, is_safe_name};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Transfers;
-use super::verify::verify_or_quarantine;
-use crate::manifest::{ManifestError, is_safe_name};
-use crate::store::{BuildOptions, build_manifest, copy, link_or_copy, link_parts, list_files};
-use crate::{Index, Snapshot, SnapshotStore, StoreError, Term};
+use crate::{RestoreMode, Snapshot, StoreError};
+
+/// A reader of unknown length is copied in steps of this size, each after a check of the free space.
+const STEP_BYTES: u64 = 4 * MIB as u64;
 
 /// What a snapshot says about itself, besides its files. The Raft adapters make it for you.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
 pub struct SnapshotInfo {
     /// The state contains all entries up to this index, and none after.
-    pub index: Index,
+    pub index: u64,
     /// The term of that entry.
-    pub term: Term,
+    pub term: u64,
     /// Anything that the receiver needs, such as the membership. At most 64 KiB.
     pub metadata: Bytes,
 }
 
+impl SnapshotInfo {
+    /// Describes a state by its last entry.
+    pub fn new(index: u64, term: u64) -> SnapshotInfo {
+        SnapshotInfo { index, term, metadata: Bytes::new() }
+    }
+
+    /// Sets the metadata.
+    #[must_use]
+    pub fn with_metadata(self, metadata: impl Into<Bytes>) -> SnapshotInfo {
+        SnapshotInfo { metadata: metadata.into(), ..self }
+    }
+}
+
 /// These methods read and write every byte, and block. In async code, use `spawn_blocking`.
 ///
-/// A snapshot is a set of named files. As in Git, empty directories are not kept; nor are
-/// permissions and times.
+/// A snapshot is a set of named files, with their permissions and holes. Empty directories, owners and
+/// times are not kept.
 impl Transfers {
     /// Saves the files that `write` creates at the path that it gets, without a copy.
     ///
@@ -35,42 +56,51 @@ impl Transfers {
     ///
     /// # Errors
     ///
-    /// `write` fails, the files would use the disk reserve, or the directory has a symbolic link, a special file or an
-    /// [unsafe name](crate::manifest::is_safe_name). Nothing is stored then.
+    /// `write` fails, the files would use the disk reserve, or the directory has a symbolic link, a special file, or a
+    /// name with a backslash or a control character. Nothing is stored then.
     pub fn save_with(
         &self,
         info: SnapshotInfo,
         write: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<Snapshot, StoreError> {
-        let directory = self.store().building_directory()?;
+        let _working = self.begin_work()?;
+        let snapshots = &self.0.snapshots;
+        let directory = snapshots.building_directory()?;
         let written = fs::create_dir(&directory).and_then(|()| write(&directory));
         let saved = written
             .map_err(|cause| StoreError::io("writing a snapshot", cause))
-            .and_then(|()| self.store().check_reserve())
+            .and_then(|()| snapshots.check_space(0))
             .and_then(|()| self.add(&directory, info));
         if saved.is_err() {
-            self.store().remove_building(&directory);
+            snapshots.remove_building(&directory);
         }
         saved
     }
 
     fn add(&self, directory: &Path, info: SnapshotInfo) -> Result<Snapshot, StoreError> {
         let config = &self.0.config;
-        let now = self.0.clock.now();
         let options = BuildOptions {
             cluster: config.cluster,
             index: info.index,
             term: info.term,
             metadata: info.metadata,
             chunk_bytes: config.chunk_bytes,
-            created_at: now.unix,
-            is_immutable: config.is_immutable,
+            // So that equal states have the same id.
+            created_at: UnixTime::ZERO,
+            is_immutable: &*config.is_immutable,
             generation: self.0.generation.load(Ordering::Relaxed),
         };
-        let store = self.store();
-        let manifest = build_manifest(directory, list_files(directory)?, options, store.digests())?;
-        let snapshot = store.add_built(directory, &manifest)?;
-        store.retain(now.instant);
+        let snapshots = &self.0.snapshots;
+        let mut manifest =
+            build_manifest(directory, list_files(directory)?, options, snapshots.digests())?;
+        for part in &mut manifest.parts {
+            let metadata = directory.join(&part.name).symlink_metadata();
+            part.mode =
+                metadata.map_err(|cause| StoreError::io("reading a mode", cause))?.mode() & 0o777;
+        }
+
+        let snapshot = snapshots.add_built(directory, manifest)?;
+        snapshots.retain(self.now());
         Ok(snapshot)
     }
 
@@ -88,9 +118,14 @@ impl Transfers {
         let names = list_files(source)?;
         self.save_with(info, |target| {
             for name in &names {
-                let put = if (self.0.config.is_immutable)(name) { link_or_copy } else { copy };
+                let from = source.join(name);
                 create_parent(target, name)?;
-                put(&source.join(name), &target.join(name))?;
+                if (self.0.config.is_immutable)(name) {
+                    link_or_copy(&from, &target.join(name))?;
+                } else {
+                    self.0.snapshots.check_space(from.symlink_metadata()?.blocks() * 512)?;
+                    copy(&from, &target.join(name))?;
+                }
             }
             Ok(())
         })
@@ -112,27 +147,72 @@ impl Transfers {
         }
         self.save_with(info, |target| {
             create_parent(target, name)?;
-            io::copy(&mut reader, &mut File::create(target.join(name))?).map(drop)
+            let mut file = File::create(target.join(name))?;
+            while io::copy(&mut reader.by_ref().take(STEP_BYTES), &mut file)? == STEP_BYTES {
+                self.0.snapshots.check_space(STEP_BYTES)?;
+            }
+            Ok(())
         })
     }
 
-    /// Creates the directory `target` with the files of a snapshot, for the state machine to change.
+    /// Creates the directory `target` with the files of a snapshot, for the state machine to change. Only
+    /// its owner may enter it. See [`RestoreMode`] for how the files get there.
     ///
     /// The files are durable when this returns. A crash before that leaves only some, so restore
     /// next to the live state, and then rename.
     ///
     /// # Errors
     ///
-    /// `target` exists, the disk fails or is full, or the stored snapshot no longer matches its
-    /// checksums. It is then quarantined, so that the next offer is pulled again.
+    /// `target` exists, the disk fails, or the files would use its reserve. Or the stored snapshot no longer
+    /// matches its checksums: it is then quarantined, so that the next offer is pulled again. No error
+    /// leaves a new file behind.
     pub fn restore(&self, snapshot: &Snapshot, target: impl AsRef<Path>) -> Result<(), StoreError> {
+        let _working = self.begin_work()?;
         let target = target.as_ref();
-        verify_or_quarantine(self.store(), snapshot.id())?;
+        let (config, snapshots) = (&self.0.config, &self.0.snapshots);
+        let is_move = config.restore == RestoreMode::Move;
 
-        fs::create_dir(target)
-            .map_err(|cause| StoreError::io(format!("creating {}", target.display()), cause))?;
+        // A download is checked on its way.
+        if snapshot.directory().is_some() {
+            self.verify(snapshot)?;
+        }
+        let has_one_link = |name: &str| {
+            let metadata =
+                snapshot.directory().and_then(|directory| directory.join(name).metadata().ok());
+            metadata.is_some_and(|metadata| metadata.nlink() == 1)
+        };
+        let names = snapshot.manifest().parts.iter().map(|part| part.name.as_str());
+        let linked: BTreeSet<&str> = names
+            .filter(|name| (config.is_immutable)(name) || (is_move && has_one_link(name)))
+            .collect();
+
         self.0.generation.fetch_add(1, Ordering::Relaxed);
-        link_parts(snapshot.directory(), snapshot.manifest(), target, self.0.config.is_immutable)
+        let restored = snapshots.restore(snapshot, target, |name| linked.contains(name));
+        if snapshot.directory().is_none()
+            && restored.as_ref().is_err_and(|error| !error.is_disk_full() && !error.is_transient())
+        {
+            // It quarantines the snapshot if that was the cause.
+            self.verify(snapshot)?;
+        }
+        restored?;
+
+        if is_move && snapshot.directory().is_some() {
+            // The state machine must not change files that the store still has.
+            snapshots.remove(snapshot.id()).inspect_err(|_| snapshots.remove_building(target))?;
+        }
+        Ok(())
+    }
+
+    /// Fails after a shutdown, which otherwise waits until the result is dropped.
+    pub(super) fn begin_work(&self) -> Result<TaskTrackerToken, StoreError> {
+        let token = self.0.work.token();
+        if self.0.stopping.is_cancelled() {
+            return Err(StoreError::io(
+                "using the store",
+                io::Error::other("the transfers have stopped"),
+            ));
+        }
+        Ok(token)
     }
 }
 

@@ -1,14 +1,13 @@
-//! Verifies a stored snapshot in the background, before it is handed to a state machine. It may have
-//! lain on the disk for long.
+//! Verifies a stored snapshot before it is handed to a state machine. It may have lain on the disk for long.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
+use ratoon_snapshot_proto::Instant;
 
 use super::Transfers;
-use crate::{DiskSnapshotStore, Instant, SnapshotId, SnapshotStore, StoreError};
+use crate::{Snapshot, StoreError};
 
 /// How long a verification counts. Callers come back at least once a second to look for its result.
 const VALID_FOR: Duration = Duration::from_secs(10);
@@ -17,12 +16,27 @@ const VALID_FOR: Duration = Duration::from_secs(10);
 pub(super) type Verification = Shared<BoxFuture<'static, Result<Instant, String>>>;
 
 impl Transfers {
-    /// Returns the running or recent verification of a snapshot, or starts one. A snapshot that is
-    /// corrupt leaves the store, so the next offer pulls it again.
-    pub(super) fn verification(&self, id: SnapshotId) -> Verification {
-        let clock = self.0.clock;
+    /// Reads every byte of a stored snapshot, and blocks meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// The store fails, or the snapshot is corrupt. It then leaves the store, so that the next offer is pulled
+    /// again.
+    pub fn verify(&self, snapshot: &Snapshot) -> Result<(), StoreError> {
+        let _working = self.begin_work()?;
+        let id = snapshot.id();
+        let Some(problem) = self.0.snapshots.verify(id, &|| true)?.problems.into_iter().next()
+        else {
+            return Ok(());
+        };
+        self.0.snapshots.set_aside(id, &problem)?;
+        Err(StoreError::Corrupt { what: format!("snapshot {id}"), problem })
+    }
+
+    /// Returns the running or recent verification of a snapshot, or starts one.
+    pub(super) fn verification(&self, snapshot: &Snapshot) -> Verification {
         let is_current = |verification: &Verification| match verification.peek() {
-            Some(Ok(verified_at)) => clock.now().instant - *verified_at <= VALID_FOR,
+            Some(Ok(verified_at)) => self.now() - *verified_at <= VALID_FOR,
             Some(Err(_)) => false,
             None => true,
         };
@@ -30,10 +44,10 @@ impl Transfers {
         verifications.retain(|_, verification| is_current(verification));
 
         let start = || {
-            let store = Arc::clone(&self.0.store);
-            let task = self.0.runtime.spawn_blocking(move || {
-                let verified = verify_or_quarantine(&store, id);
-                verified.map(|()| clock.now().instant).map_err(|error| error.to_string())
+            let snapshot = snapshot.clone();
+            let task = self.in_background(move |transfers| {
+                let verified = transfers.verify(&snapshot);
+                verified.map(|()| transfers.now()).map_err(|error| error.to_string())
             });
             let verification =
                 task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())));
@@ -42,24 +56,6 @@ impl Transfers {
             self.0.runtime.spawn(verification.clone());
             verification
         };
-        verifications.entry(id).or_insert_with(start).clone()
+        verifications.entry(snapshot.id()).or_insert_with(start).clone()
     }
-
-    /// Whether a stored snapshot has just been found intact. It never waits.
-    #[cfg(feature = "raft-rs")]
-    pub(crate) fn is_verified(&self, id: SnapshotId) -> bool {
-        matches!(self.verification(id).peek(), Some(Ok(_)))
-    }
-}
-
-/// Reads every byte of a stored snapshot.
-pub(super) fn verify_or_quarantine(
-    store: &DiskSnapshotStore,
-    id: SnapshotId,
-) -> Result<(), StoreError> {
-    let Some(problem) = store.verify(id, &|| true)?.problems.into_iter().next() else {
-        return Ok(());
-    };
-    store.set_aside(id, &problem)?;
-    Err(StoreError::Corrupt { what: format!("snapshot {id}"), problem })
 }

@@ -10,7 +10,7 @@
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 //! // Wrap the stream in TLS here...
 //! let connector = StreamConnector::new(|source| TcpStream::connect(source.address));
-//! let transfers = Transfers::start(Config::new(1, "10.0.0.1:7000", "snapshots"), connector)?;
+//! let transfers = Transfers::start(Config::new(1, "10.0.0.1:7000", "snapshots"), connector).await?;
 //!
 //! let listener = TcpListener::bind("10.0.0.1:7000").await?;
 //! loop {
@@ -18,15 +18,12 @@
 //!     let transfers = transfers.clone();
 //!     tokio::spawn(async move {
 //!         // ...and here.
-//!         if let Ok(connection) = byte_stream::accept(stream).await {
-//!             transfers.serve(connection).await;
-//!         }
+//!         transfers.serve(byte_stream::accept(stream)).await;
 //!     });
 //! }
 //! # }
 //! ```
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,18 +33,17 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use ratoon_snapshot_proto::limits::{KIB, MIB};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
-use tokio_util::task::AbortOnDropHandle;
 use yamux::Mode;
 
-use super::{Connection, Connector, RecvStream, SendStream, Stream, greeting};
-use crate::limits::{KIB, MIB};
-use crate::{NodeId, SnapshotSource, Transfers};
+use super::{Connection, Connector, RecvStream, SendStream, SnapshotSource, Stream};
+use crate::Transfers;
 
-const CONNECTIONS_MAX: usize = 64;
 const STREAMS_MAX: usize = 64;
 /// The receive window of a connection. Each stream gets 256 KiB of it. The rest goes to the streams
 /// whose path needs more.
@@ -83,19 +79,13 @@ where
     Opening: Future<Output = io::Result<S>> + Send,
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    async fn connect(
-        &self,
-        local: NodeId,
-        source: &SnapshotSource,
-    ) -> io::Result<Arc<dyn Connection>> {
-        let mut stream = (self.0)(source.clone()).await?;
-        stream.write_all(&greeting::encode(local)).await?;
-        stream.flush().await?;
-        Ok(Arc::new(StreamConnection::start(Box::new(stream), source.node, Mode::Client)))
+    async fn connect(&self, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
+        let stream = (self.0)(source.clone()).await?;
+        Ok(Arc::new(StreamConnection::start(Box::new(stream), Mode::Client)))
     }
 }
 
-/// Connects with plain TCP, which neither authenticates nor encrypts. See [`serve_tcp`].
+/// Connects with plain TCP, which does not encrypt. See [`serve_tcp`].
 pub fn tcp() -> impl Connector + fmt::Debug {
     StreamConnector::new(|source: SnapshotSource| async move {
         let stream = TcpStream::connect(source.address).await?;
@@ -105,42 +95,32 @@ pub fn tcp() -> impl Connector + fmt::Debug {
 }
 
 /// Serves every receiver that connects with [`tcp`]. It never returns; dropping it closes their connections.
-///
-/// It keeps 64 connections. A further connection replaces the oldest, whose receiver resumes if it
-/// is still there.
 pub async fn serve_tcp(listener: TcpListener, transfers: Transfers) {
-    let mut connections = VecDeque::<AbortOnDropHandle<_>>::new();
+    let mut connections = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        connections.retain(|serving| !serving.is_finished());
-        if connections.len() == CONNECTIONS_MAX {
-            connections.pop_front();
-        }
+        while connections.try_join_next().is_some() {}
         let transfers = transfers.clone();
-        connections.push_back(AbortOnDropHandle::new(tokio::spawn(async move {
+        connections.spawn(async move {
             stream.set_nodelay(true)?;
-            transfers.serve(accept(stream).await?).await;
+            transfers.serve(accept(stream)).await;
             io::Result::Ok(())
-        })));
+        });
     }
 }
 
-/// Reads the greeting of a receiver. Pass the result to [`Transfers::serve`].
+/// Makes a connection for [`Transfers::serve`] of a stream that a [`StreamConnector`] has opened.
 ///
-/// The receiver names itself. If the stream is authenticated, compare that with
-/// [`Connection::peer`]. Cancelling this closes the stream.
+/// # Panics
 ///
-/// # Errors
-///
-/// The stream fails, speaks another protocol, or is silent for 15 seconds.
-pub async fn accept(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> io::Result<StreamConnection> {
-    let peer = greeting::in_time(greeting::read(&mut stream)).await?;
-    Ok(StreamConnection::start(Box::new(stream), peer, Mode::Server))
+/// Outside of a tokio runtime.
+pub fn accept<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: S,
+) -> impl Connection + use<S> {
+    StreamConnection::start(Box::new(stream), Mode::Server)
 }
 
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -148,9 +128,7 @@ trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
 /// A connection over a byte stream. Dropping it closes the stream.
-#[derive(Debug)]
-pub struct StreamConnection {
-    peer: NodeId,
+struct StreamConnection {
     openers: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
     inbound: Mutex<mpsc::Receiver<yamux::Stream>>,
     /// Why the connection was closed.
@@ -158,7 +136,7 @@ pub struct StreamConnection {
 }
 
 impl StreamConnection {
-    fn start(stream: Box<dyn ByteStream>, peer: NodeId, mode: Mode) -> StreamConnection {
+    fn start(stream: Box<dyn ByteStream>, mode: Mode) -> StreamConnection {
         let mut config = yamux::Config::default();
         config
             .set_max_num_streams(STREAMS_MAX)
@@ -170,16 +148,12 @@ impl StreamConnection {
         let connection = yamux::Connection::new(stream.compat(), config, mode);
         let driver = Driver { connection, waiting, opener: None, accepted };
         tokio::spawn(driver.run(ended.clone()));
-        StreamConnection { peer, openers, inbound: Mutex::new(inbound), ended }
+        StreamConnection { openers, inbound: Mutex::new(inbound), ended }
     }
 }
 
 #[async_trait]
 impl Connection for StreamConnection {
-    fn peer(&self) -> NodeId {
-        self.peer
-    }
-
     async fn open(&self) -> io::Result<Stream> {
         let (opener, opened) = oneshot::channel();
         self.openers.send(opener).await.map_err(|_| io::ErrorKind::NotConnected)?;
@@ -227,6 +201,7 @@ impl Driver {
     async fn run(mut self, ended: watch::Sender<Option<String>>) {
         let mut closed = ended.subscribe();
         let error = tokio::select! {
+            biased;
             _ = closed.wait_for(Option::is_some) => return,
             error = poll_fn(|context| self.poll(context)) => error,
         };

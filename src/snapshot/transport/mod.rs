@@ -4,79 +4,16 @@
 //! and `byte_stream` on top of anything that is `AsyncRead + AsyncWrite`. For another transport,
 //! implement the traits here.
 //!
-//! The transport must authenticate the peer: any client that can connect can read every stored
-//! snapshot whose id it knows. The data itself needs no trust, because the id verifies it.
+//! A transport need not authenticate anybody. A source serves only a node that shows the ticket from
+//! its offer, and the receiver verifies the data against the id in that offer. So transfers are as
+//! trustworthy as your Raft messages, unless somebody can read the traffic: use TLS or QUIC then.
 
 #[cfg(feature = "byte-stream")]
 pub mod byte_stream;
-pub(crate) mod framing;
-#[cfg(any(feature = "byte-stream", feature = "quic"))]
-mod greeting;
 #[cfg(feature = "quic")]
 pub mod quic;
 
-use std::io;
-use std::sync::Arc;
-
-use async_trait::async_trait;
-use bytes::Bytes;
-
-use crate::{NodeId, SnapshotSource};
-
-pub use framing::fill_piece;
-
-/// Both halves of a stream.
-pub type Stream = (Box<dyn SendStream>, Box<dyn RecvStream>);
-
-/// Opens the connections of a receiver.
-///
-/// No method of these traits needs a timeout or a retry. The receiver drops a call that makes no
-/// progress, and connects again after any error.
-#[async_trait]
-pub trait Connector: Send + Sync + 'static {
-    /// Connects this node, `local`, to a source.
-    async fn connect(
-        &self,
-        local: NodeId,
-        source: &SnapshotSource,
-    ) -> io::Result<Arc<dyn Connection>>;
-}
-
-/// A connection from a receiver to a source, at either end.
-#[async_trait]
-pub trait Connection: Send + Sync + 'static {
-    /// The node at the other end.
-    fn peer(&self) -> NodeId;
-
-    /// Opens a stream. Only the receiver calls it.
-    async fn open(&self) -> io::Result<Stream>;
-
-    /// Waits for the next stream, and fails once the connection is closed. Only the source calls it.
-    async fn accept(&self) -> io::Result<Stream>;
-
-    /// Closes the connection and all its streams immediately.
-    fn close(&self, reason: &str);
-
-    /// Waits until the connection is closed, and says why.
-    async fn closed(&self) -> String;
-}
-
-/// The sending half of a stream. Dropping it must end the stream for the peer.
-#[async_trait]
-pub trait SendStream: Send {
-    /// Queues all of `bytes`, and waits while the peer does not read.
-    async fn write(&mut self, bytes: Bytes) -> io::Result<()>;
-
-    /// Ends the stream after the queued bytes, which must arrive even if this half is then dropped.
-    async fn finish(&mut self) -> io::Result<()>;
-}
-
-/// The receiving half of a stream. Dropping it should stop the peer's writes.
-#[async_trait]
-pub trait RecvStream: Send {
-    /// Reads at most `bytes_max` bytes; `None` at the end of the stream. It must be cancellation
-    /// safe.
-    ///
-    /// A transport that buffers may return no bytes, to say that some have arrived.
-    async fn read(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>>;
-}
+#[doc(inline)]
+pub use ratoon_snapshot_io::transport::{Connection, Connector, RecvStream, SendStream, Stream};
+#[doc(inline)]
+pub use ratoon_snapshot_proto::SnapshotSource;

@@ -53,7 +53,7 @@ fn files_of_the_data_directory() {
     let root = tempfile::tempdir().unwrap();
     let directory = DataDir::open(root.path()).unwrap();
     let plan = InstallPlan {
-        id: ratoon_snapshot::Digest([7; 32]),
+        id: ratoon_snapshot_proto::Digest([7; 32]),
         start: LogStart { index: 1000, term: Term(3) },
         hard_state: HardState { term: Term(4), vote: 2, commit: 1000 },
         generation: 5,

@@ -52,7 +52,7 @@ fn prepared(path: &Path) -> InstallPlan {
     let generation = directory.next_generation().unwrap();
     make_state(&directory.generation(generation), "new");
     InstallPlan {
-        id: ratoon_snapshot::Digest([9; 32]),
+        id: ratoon_snapshot_proto::Digest([9; 32]),
         start: NEW_START,
         hard_state: NEW_HARD,
         generation,

@@ -119,7 +119,7 @@ pub fn set_pin(message: internal::SetPin) -> Planned<()> {
         ([], 0) => None,
         ([], _) => return Err(DecodeError::refused("a pin names a source but no snapshot")),
         (id, source) => {
-            Some((ratoon_snapshot::Digest(hash_from("snapshot id", id)?), node_id(source)?))
+            Some((ratoon_snapshot_proto::Digest(hash_from("snapshot id", id)?), node_id(source)?))
         }
     };
     Ok(Rules::admin().call(move |tx| pins::set_pin(tx, receiver, index, snapshot)))

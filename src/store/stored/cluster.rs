@@ -143,7 +143,7 @@ impl Pin {
             index: self.index,
             snapshot: self
                 .snapshot
-                .map(|(id, source)| (ratoon_snapshot::Digest(id), NodeId(source))),
+                .map(|(id, source)| (ratoon_snapshot_proto::Digest(id), NodeId(source))),
             renewed_at: self.renewed_at,
         }
     }

@@ -38,9 +38,9 @@ use ratoon_model::types::{
 use ratoon_raft::{Answer, ClientRequest, Input, Route, normal_entry};
 use ratoon_recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use ratoon_replica::{Live, LiveState, RangeOptions};
-use ratoon_snapshot::manifest::{Manifest, Part};
-use ratoon_snapshot::proto::receiver;
-use ratoon_snapshot::store::{MemorySnapshotStore, PinPolicy, SnapshotStore, Sums, sum_bytes};
+use ratoon_snapshot_io::store::{Catalog, MemorySnapshotStore, PinPolicy, StoredManifest};
+use ratoon_snapshot_proto::manifest::{Manifest, sum_bytes};
+use ratoon_snapshot_proto::receiver;
 use ratoon_store::{Genesis, State, StepSizes, genesis, read};
 use slog::Logger;
 
@@ -78,7 +78,8 @@ pub struct MemoryHost {
     state: Mutex<State>,
     live: Live<MemoryState>,
     storage: MemoryStorage,
-    snapshots: MemorySnapshotStore,
+    snapshot_store: Arc<MemorySnapshotStore>,
+    snapshots: Catalog,
     /// The state of each snapshot, whose only part contains its position in this list.
     snapshot_states: Mutex<Vec<MemoryState>>,
     options: JobOptions,
@@ -163,6 +164,7 @@ impl Machine {
         storage.directory().insert(1, &db);
         storage.directory().set_current_generation(1).expect("memory does not fail");
 
+        let snapshot_store = Arc::new(MemorySnapshotStore::default());
         let host = Arc::new(MemoryHost {
             db,
             packs: Arc::default(),
@@ -181,7 +183,13 @@ impl Machine {
             state: Mutex::new(state),
             live,
             storage,
-            snapshots: MemorySnapshotStore::new(PinPolicy::default()),
+            snapshots: Catalog::open(
+                snapshot_store.clone(),
+                PinPolicy::default(),
+                ratoon_snapshot_io::Logger::default(),
+            )
+            .expect("memory does not fail"),
+            snapshot_store,
             snapshot_states: Mutex::default(),
             options: JobOptions {
                 collect: StepSizes::default(),
@@ -284,19 +292,20 @@ impl MemoryHost {
         let mut states = self.snapshot_states.lock();
         let content = Bytes::from(states.len().to_be_bytes().to_vec());
         states.push(MemoryState::from_checkpoint(&self.db.checkpoint()?));
-        let Sums { bytes, digest, chunk_crc32c } = sum_bytes(&content, CHUNK_BYTES_MIN);
         let manifest = Manifest {
             cluster: manifest::cluster_id(state.cluster()),
             index: state.applied(),
             term: state.applied_term().0,
             metadata: manifest::metadata(state.conf_state()),
             chunk_bytes: CHUNK_BYTES_MIN,
-            parts: vec![Part { name: "CURRENT".to_owned(), bytes, digest, chunk_crc32c }],
+            parts: vec![sum_bytes(&content, CHUNK_BYTES_MIN).into_part("CURRENT".to_owned())],
             created_at: self.now().unix,
         };
-        let stored = self.snapshots.insert(&manifest, vec![content], self.instant());
-        stored.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
-        Ok(Answer::Snapshot(manifest.index))
+        let stored = StoredManifest::encode(manifest).expect("the manifest is valid");
+        let insert = || self.snapshot_store.insert(&stored, vec![content]);
+        self.snapshots.add(&stored, insert).expect("the content matches its manifest");
+        self.snapshots.retain(self.instant());
+        Ok(Answer::Snapshot(state.applied()))
     }
 }
 
@@ -495,7 +504,7 @@ impl Disk for MemoryHost {
         self.storage.log()
     }
 
-    fn snapshots(&self) -> &dyn SnapshotStore {
+    fn snapshots(&self) -> &Catalog {
         &self.snapshots
     }
 

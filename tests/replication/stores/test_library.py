@@ -1,13 +1,24 @@
-"""The crate ratoon-snapshot pulls from MinIO, through its example `bucket`."""
+"""The crate ratoon-snapshot with real buckets."""
 
 import os
 import subprocess
 from pathlib import Path
 
-from servers import SERVERS
+from servers import SERVERS, on_each_server
 
 MINIO = SERVERS[0]
 MIB = 2**20
+
+
+@on_each_server
+def test_a_bucket_passes_the_conformance_test_of_stores(server) -> None:
+    server.create("conformance")
+    names = {"AWS_BUCKET": "conformance", "AZURE_CONTAINER_NAME": "conformance"}
+    environment = os.environ | server.environment(server.address) | names
+    make = ["make", "library-servers", f"ARGS={server.scheme}"]
+    root = Path(__file__).parents[3]
+    output = subprocess.run(make, cwd=root, env=environment, stdout=subprocess.PIPE, text=True).stdout
+    assert "1 passed; 0 failed" in output, output
 
 
 def test_a_pull_from_a_bucket_resumes_after_a_kill(tmp_path: Path) -> None:

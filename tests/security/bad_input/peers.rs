@@ -19,8 +19,8 @@ use ratoon_model::types::{
     WriteBatch,
 };
 use ratoon_net::{Channel, Connection, Endpoint, Identity, NetError};
-use ratoon_snapshot::proto::wire::{decode_pull_response, encode_pull_request};
-use ratoon_snapshot::proto::{ByteRange, PullRequest, PullResponse, RefusalReason};
+use ratoon_snapshot_proto::wire::{decode_pull_response, encode_pull_request};
+use ratoon_snapshot_proto::{ByteRange, PullRequest, PullResponse, RefusalReason};
 
 use super::callers::{bind, field, runtime, wait_for};
 use super::{assert_unaffected, cluster_with_records, read_content};
@@ -241,7 +241,7 @@ async fn pull(connection: &Connection, request: &[u8]) -> Result<PullResponse, N
 }
 
 async fn request_snapshots(connection: &Connection) {
-    let snapshot = ratoon_snapshot::Digest([7; 32]);
+    let snapshot = ratoon_snapshot_proto::Digest([7; 32]);
     let range = ByteRange { part: 0, offset: 0, bytes: 1 };
     let cases: [(&str, Vec<u8>, RefusalReason); 7] = [
         ("no bytes", Vec::new(), RefusalReason::Malformed),

@@ -30,7 +30,7 @@ pub enum CrashScenario {
     Reopen,
     /// A node crashes while it copies a part from its own snapshots.
     Reuse,
-    /// A node crashes while it takes over a part that another pull has begun.
+    /// A node crashes while it copies from a part that another pull has begun.
     Adopt,
     /// A node whose disk was restored from an old copy crashes while it records the lost entries.
     Rollback,
@@ -189,7 +189,7 @@ pub const CRASH_SCENARIOS: &[(CrashScenario, &[&str])] = &[
     ),
     (CrashScenario::Reuse, &["staging.candidate.checked", "staging.candidate.taken"]),
     (CrashScenario::Reopen, &["staging.reopened"]),
-    (CrashScenario::Adopt, &["staging.part.adopted"]),
+    (CrashScenario::Adopt, &["staging.blocks.copied"]),
     (
         CrashScenario::Build,
         &[

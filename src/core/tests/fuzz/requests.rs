@@ -54,7 +54,10 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("add-learner", Command::add_learner(node)),
         ("promote-node", Command::promote_node(node)),
         ("remove-node", Command::remove_node(node)),
-        ("set-pin", Command::set_pin(node, 8, Some((ratoon_snapshot::Digest([7; 32]), NodeId(4))))),
+        (
+            "set-pin",
+            Command::set_pin(node, 8, Some((ratoon_snapshot_proto::Digest([7; 32]), NodeId(4)))),
+        ),
         ("set-log-pin", Command::set_pin(node, 0, None)),
         ("release-pin", Command::release_pin(node)),
         ("revoke-token", Command::revoke_token(TokenId([4; 8]))),

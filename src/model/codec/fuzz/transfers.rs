@@ -5,21 +5,21 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_fuzz::{Target, Verdict};
+use ratoon_snapshot_proto::record::{decode_pull_record, encode_pull_record};
+use ratoon_snapshot_proto::sample::{CLUSTER, Content};
+use ratoon_snapshot_proto::wire::{
+    CHUNK_HEADER_BYTES, decode_chunk_header, decode_pull_response, encode_chunk_header,
+    encode_pull_request, encode_pull_response,
+};
+use ratoon_snapshot_proto::{
+    ByteRange, ChunkHeader, ChunkSet, Instant, PullRecord, PullRequest, PullResponse,
+    SnapshotOffer, receiver, sender,
+};
 
 use crate::codec::bulk::{BulkRequest, decode_bulk_request};
 use crate::limits::CHUNK_BYTES_MIN;
 use crate::types::{Now, UnixTime};
-use ratoon_fuzz::{Target, Verdict};
-use ratoon_snapshot::proto::record::{decode_pull_record, encode_pull_record};
-use ratoon_snapshot::proto::sample::{CLUSTER, Content};
-use ratoon_snapshot::proto::wire::{
-    CHUNK_HEADER_BYTES, decode_chunk_header, decode_pull_response, encode_chunk_header,
-    encode_pull_request, encode_pull_response,
-};
-use ratoon_snapshot::proto::{
-    ByteRange, ChunkHeader, ChunkSet, PullRecord, PullRequest, PullResponse, receiver, sender,
-};
-use ratoon_snapshot::{Instant, SnapshotOffer};
 
 const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 /// The step limit. A state machine that still has outputs after this many steps is in an endless
@@ -65,7 +65,7 @@ fn serve(machine: &mut sender::Sender, content: &Content) {
             Output::Open { snapshot } => {
                 Input::Opened { snapshot, result: Err(sender::OpenFailure::Unknown) }
             }
-            Output::ReadFrame { stream, range, .. } => {
+            Output::ReadFrame { stream, frame: sender::FrameSpec { range, .. }, .. } => {
                 let manifest = &content.manifest;
                 let chunk = manifest.chunk_at(range.offset);
                 let (begin, bytes) = manifest.chunk_bounds(range.part, chunk);
@@ -189,7 +189,7 @@ impl Puller<'_> {
     }
 
     fn disk(&mut self, operation: &receiver::DiskOperation) -> receiver::DiskResult {
-        use receiver::{DiskOperation, DiskResult, Finding, Origin, PartCheck, StagedPrefix};
+        use receiver::{DiskOperation, DiskResult, Finding, PartCheck, StagedPrefix};
         match operation {
             DiskOperation::Open { .. } => DiskResult::Opened { record: self.record.take() },
             DiskOperation::Inspect { part, recorded, .. } => {
@@ -214,7 +214,12 @@ impl Puller<'_> {
                     (delivered > 0).then_some(StagedPrefix { chunk, bytes, delivered, crc32c: 0 })
                 });
                 let prefixes = prefixes.collect();
-                DiskResult::Inspected(Finding::Staged { origin: Origin::Here, chunks, prefixes })
+                DiskResult::Inspected(Finding::Staged {
+                    chunks,
+                    prefixes,
+                    reused: Default::default(),
+                    search: None,
+                })
             }
             DiskOperation::Verify { part, .. } => {
                 let digest = self.content.manifest.parts[*part as usize].digest;

@@ -1,4 +1,4 @@
-//! The bulk transport as the connector of `ratoon_snapshot`.
+//! The bulk transport as the connector of `ratoon_snapshot_io`.
 
 #[cfg(test)]
 mod tests;
@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ratoon_core::replica::Dialled;
 use ratoon_model::types::NodeId;
-use ratoon_snapshot::SnapshotSource;
-use ratoon_snapshot::transport::{Connection, Connector, RecvStream, Stream};
+use ratoon_snapshot_io::transport::{Connection, Connector, RecvStream, Stream};
+use ratoon_snapshot_proto::SnapshotSource;
 
 use super::Transport;
 use super::content::Peer;
@@ -19,7 +19,7 @@ use super::pool::Patience;
 
 #[async_trait]
 impl Connector for Transport {
-    async fn connect(&self, _: u64, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
+    async fn connect(&self, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
         let node = NodeId(source.node);
         // An offer has the address that its source has detected, which no node may have reached yet.
         // It is needed if the source has moved while this node was away.
@@ -45,10 +45,6 @@ struct Pooled {
 
 #[async_trait]
 impl Connection for Pooled {
-    fn peer(&self) -> u64 {
-        self.connection.peer().0
-    }
-
     async fn open(&self) -> io::Result<Stream> {
         let (send, stream) = self.connection.open().await?;
         Ok((send, Box::new(Noting { stream, peer: self.peer.clone() })))

@@ -13,11 +13,11 @@ use ratoon_model::manifest::{self, is_immutable};
 use ratoon_model::types::{ClusterId, ConfState, NodeId, SnapshotId, UnixTime};
 use ratoon_net::Identity;
 use ratoon_net::testing::{founder, logger};
-use ratoon_snapshot::manifest::Part;
-use ratoon_snapshot::proto::receiver::{Event, Input};
-use ratoon_snapshot::runtime::{ReceiverHandle, ReceiverParts};
-use ratoon_snapshot::store::{BuildOptions, SnapshotStore, Staging, StagingOptions};
-use ratoon_snapshot::{
+use ratoon_snapshot_io::runtime::{ReceiverHandle, ReceiverParts};
+use ratoon_snapshot_io::store::{BuildOptions, Staging, StagingOptions};
+use ratoon_snapshot_proto::manifest::Part;
+use ratoon_snapshot_proto::receiver::{Event, Input};
+use ratoon_snapshot_proto::{
     SnapshotOffer, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
 use ratoon_storage::checkpoint::{build_manifest, live_file};
@@ -61,7 +61,8 @@ impl Source {
             created_at: UnixTime::from_millis(1),
         };
         let manifest = build_manifest(&directory, options, store.digests()).unwrap();
-        let id = store.save(&directory, &manifest, ratoon_snapshot::Instant::ZERO).unwrap().id;
+        let id =
+            store.save(&directory, &manifest, ratoon_snapshot_proto::Instant::ZERO).unwrap().id;
         Source { _root: root, node, id, content }
     }
 
@@ -97,19 +98,17 @@ fn start_sink(founder: &Identity, root: &Path) -> Sink {
     };
     let incoming = root.join("incoming");
     let staging = Staging::open(&incoming, options, logger()).unwrap();
-    let node = TestNode::start(founder, 9, &root.join("snapshots"));
+    let node = TestNode::with_staging(founder, 9, &root.join("snapshots"), staging);
     let mut options = manifest::receiver_options(NodeId(9), CLUSTER, 1);
     options.disk_retry_pause = Duration::from_millis(50);
     let live = root.join("live");
     let parts = ReceiverParts {
         connector: node.transport.clone(),
         limiter: node.transport.receiving.clone(),
-        staging,
-        store: node.store.clone(),
-        local_files: Arc::new(move |part: &Part| live_file(&live, part)),
-        logger: logger(),
+        snapshots: node.store.clone(),
+        state: Arc::new(move |part: &Part| live_file(&live, part)),
     };
-    let (receiver, events) = ReceiverHandle::start(options, parts).unwrap();
+    let (receiver, events) = ReceiverHandle::start(options, parts);
     Sink { receiver, events, incoming, node }
 }
 

@@ -1,212 +1,351 @@
-//! The scenario (the *story*) that both examples run: three nodes get 64 MiB, and a fourth joins
-//! while everything goes wrong. All run in one process, each with a runtime of its own. Raft
-//! messages go through channels, and snapshots over TCP through a link that can be cut.
+//! The scenario (the *story*) that both examples run. Three nodes replicate one large file, which a
+//! client writes to all the time. Three more nodes join, one after the other:
+//!
+//! | node | what goes wrong |
+//! |---|---|
+//! | 4 | the link is cut at 25%, and the node is killed at 50% |
+//! | 5 | there is an election at 75% |
+//! | 6 | the source is killed at 75%, and never returns |
+//!
+//! Each node is a process, and is killed with SIGKILL. Snapshots travel through a proxy in front of
+//! each node, which limits the rate and counts the bytes. A join may cost 1.15 times one snapshot,
+//! plus the blocks that have changed between the snapshots that it has pulled from.
 
 #![allow(clippy::print_stdout)]
 
+mod client;
+pub mod log_file;
+mod process;
+pub mod rpc;
+
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use ratoon_snapshot::testing::tcp::TcpProxy;
-use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
-use ratoon_snapshot::{Config, Digest, NodeId, Transfers};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use self::client::Client;
+pub use self::client::{Command, Put, Status, VALUE_BYTES};
+pub use self::process::Setup;
+use self::process::{NodeProcess, Pull};
+use self::rpc::Endpoint;
 
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-pub const FOUNDERS: [NodeId; 3] = [1, 2, 3];
-const NEWCOMER: NodeId = 4;
+pub const FOUNDERS: [u64; 3] = [1, 2, 3];
+/// A follower that is further behind than this needs a snapshot. Real nodes keep far more.
+pub const LOG_ENTRIES_KEPT: u64 = 8;
+/// The entries between two snapshots of a node that saves them regularly.
+pub const SNAPSHOT_EVERY: u64 = 32;
+
 const MIB: u64 = 1 << 20;
-const RECORDS: u64 = 64;
-const LINK_BYTES_PER_SECOND: u64 = 12 * MIB;
-/// The bandwidth during a fault. It is so low that the transfer is still running, however long an
-/// election takes.
-const TRICKLE_BYTES_PER_SECOND: u64 = MIB / 8;
+const RECORDS: u32 = 10_000;
+const RECORDS_PER_BATCH: u32 = 250;
+const WRITE_PAUSE: Duration = Duration::from_millis(50);
+const BLOCK_BYTES: usize = 4_096;
+const COST_MAX: f64 = 1.15;
 
-/// What the story needs from a Raft cluster.
-pub trait Cluster {
-    /// Changes the defaults for a node whose files are in `directory`.
-    fn configure(_config: &mut Config, _directory: &Path) {}
-    /// Starts a node, for the first time or after a crash.
-    fn start(&mut self, id: NodeId, process: &Process) -> Result<()>;
-    /// Stops a node. It is called before the node's runtime is dropped.
-    fn stop(&mut self, id: NodeId);
-    fn leader(&self) -> Option<NodeId>;
-    /// Writes a record, and returns once the leader has applied it.
-    fn put(&self, leader: NodeId, key: u64, value: Vec<u8>) -> Result<()>;
-    fn add_learner(&self, leader: NodeId, learner: NodeId) -> Result<()>;
-    /// Asks for an election that `id` should win.
-    fn elect(&self, id: NodeId) -> Result<()>;
-    /// The digest of each value, as it is on the disk of a node.
-    fn read(directory: &Path) -> Result<BTreeMap<u64, Digest>>;
-}
+/// The bandwidth of a link, bytes per second.
+const FULL_RATE: u64 = 24 * MIB;
+/// The bandwidth around a fault. It is so low that the transfer outlasts a slow election.
+const TRICKLE_RATE: u64 = MIB / 4;
 
-/// What a node loses in a crash.
-pub struct Process {
-    #[allow(dead_code, reason = "raft-rs runs on a thread of its own")]
-    pub runtime: Runtime,
-    pub transfers: Transfers,
-    pub directory: PathBuf,
-}
-
-/// What a node keeps in a crash.
-struct Machine {
-    directory: PathBuf,
-    listener: TcpListener,
-    link: TcpProxy,
-    process: Option<Process>,
-}
-
-struct Story<C> {
-    cluster: C,
-    machines: BTreeMap<NodeId, Machine>,
-    written: BTreeMap<u64, Digest>,
-}
-
-pub fn play<C: Cluster>(cluster: C) -> Result<()> {
-    let root = tempfile::tempdir()?;
-    let network = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut story = Story { cluster, machines: BTreeMap::new(), written: BTreeMap::new() };
-    for id in 1..=NEWCOMER {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        listener.set_nonblocking(true)?;
-        let targets = [listener.local_addr()?.to_string()];
-        let link = network.block_on(TcpProxy::open(&targets, Duration::from_millis(10)))?;
-        let directory = root.path().join(id.to_string());
-        story.machines.insert(id, Machine { directory, listener, link, process: None });
-    }
-    let result = story.join_through_faults();
-    (1..=NEWCOMER).for_each(|id| story.crash(id));
-    result
-}
-
-impl<C: Cluster> Story<C> {
-    fn join_through_faults(&mut self) -> Result<()> {
-        FOUNDERS.into_iter().try_for_each(|id| self.start(id))?;
-        (0..RECORDS).try_for_each(|key| self.put(key))?;
-        let leader = self.leader()?;
-        println!("three nodes have {RECORDS} MiB, and node {leader} leads; node 4 joins");
-        self.limit_links(TRICKLE_BYTES_PER_SECOND);
-        self.start(NEWCOMER)?;
-        retry("node 4 is added", || self.cluster.add_learner(self.leader()?, NEWCOMER))?;
-
-        let source = self.at(25, "the link is cut")?;
-        self.machines[&source].link.cut(true);
-        sleep(Duration::from_millis(500));
-        self.machines[&source].link.cut(false);
-
-        self.at(40, "node 4 crashes")?;
-        self.crash(NEWCOMER);
-        self.start(NEWCOMER)?;
-
-        let source = self.at(55, "the source crashes")?;
-        self.crash(source);
-        self.start(source)?;
-
-        let source = self.at(70, "another node becomes the leader")?;
-        let leader = self.leader()?;
-        let successor = FOUNDERS.into_iter().find(|id| ![source, leader].contains(id));
-        let successor = successor.ok_or("no node is left")?;
-        retry("the election is won", || {
-            self.cluster.elect(successor)?;
-            sleep(Duration::from_millis(300));
-            ensure(self.cluster.leader() == Some(successor), "another node leads")
-        })?;
-        ensure(self.crossed_bytes() < RECORDS * MIB, "the election has missed the transfer")?;
-        self.put(RECORDS)?;
-        self.limit_links(LINK_BYTES_PER_SECOND);
-
-        for machine in self.machines.values() {
-            retry("all nodes have all records", || {
-                ensure(C::read(&machine.directory)? == self.written, "the records differ")
-            })?;
-        }
-        println!("all four nodes have the same {} records", self.written.len());
-
-        // The links count the bytes, not the library.
-        let extra = self.crossed_bytes().saturating_sub(RECORDS * MIB);
-        println!("{:.1} MiB crossed beyond the records themselves", extra as f64 / MIB as f64);
-        let faults = 4;
-        let streams = 4;
-        ensure(extra <= faults * streams * MIB, "a fault has cost more than a chunk per stream")
-    }
-
-    fn start(&mut self, id: NodeId) -> Result<()> {
-        let machine = self.machines.get_mut(&id).ok_or("no such node")?;
-        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let directory = machine.directory.clone();
-        let mut config = Config::new(id, &machine.link.endpoints[0], directory.join("snapshots"));
-        C::configure(&mut config, &directory);
-        let transfers = {
-            let _inside = runtime.enter();
-            let transfers = loop {
-                match Transfers::start(config.clone(), tcp()) {
-                    // Unlike in a real crash, the threads of the previous run take a moment to exit.
-                    Err(error) if error.kind() == ErrorKind::ResourceBusy => sleep(POLL),
-                    started => break started?,
-                }
-            };
-            let listener = tokio::net::TcpListener::from_std(machine.listener.try_clone()?)?;
-            runtime.spawn(serve_tcp(listener, transfers.clone()));
-            transfers
-        };
-        let process = machine.process.insert(Process { runtime, transfers, directory });
-        self.cluster.start(id, process)
-    }
-
-    /// Crashes a node: its tasks are cancelled wherever they are.
-    fn crash(&mut self, id: NodeId) {
-        self.cluster.stop(id);
-        self.machines.entry(id).and_modify(|machine| machine.process = None);
-    }
-
-    fn leader(&self) -> Result<NodeId> {
-        retry("there is a leader", || Ok(self.cluster.leader().ok_or("no leader")?))
-    }
-
-    fn put(&mut self, key: u64) -> Result<()> {
-        let mut value = vec![0; MIB as usize];
-        blake3::Hasher::new().update(&key.to_be_bytes()).finalize_xof().fill(&mut value);
-        self.written.insert(key, Digest::of(&value));
-        retry("a write succeeds", || self.cluster.put(self.leader()?, key, value.clone()))
-    }
-
-    /// Waits until this percentage has been transferred. Returns the source.
-    fn at(&self, percent: u64, event: &str) -> Result<NodeId> {
-        let newcomer = self.machines[&NEWCOMER].process.as_ref().ok_or("it is not running")?;
-        self.limit_links(LINK_BYTES_PER_SECOND);
-        let status = retry("the transfer goes on", || {
-            ensure(self.crossed_bytes() >= RECORDS * MIB * percent / 100, "it is stuck")?;
-            Ok(newcomer.transfers.status().ok_or("nothing is being pulled")?)
-        })?;
-        self.limit_links(TRICKLE_BYTES_PER_SECOND);
-        ensure(!status.state.is_final(), "the fault has missed the transfer")?;
-        let done = status.done_bytes / MIB;
-        let total = status.total_bytes / MIB;
-        println!("  {done} of {total} MiB from node {}: {event}", status.source);
-        Ok(status.source)
-    }
-
-    fn limit_links(&self, bytes_per_second: u64) {
-        self.machines.values().for_each(|machine| machine.link.limit(bytes_per_second));
-    }
-
-    fn crossed_bytes(&self) -> u64 {
-        self.machines.values().map(|machine| machine.link.bytes()).sum()
-    }
-}
-
+/// Only a story that is stuck waits this long.
+const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(20);
 
-fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + Duration::from_secs(120);
+/// What differs between the examples.
+#[derive(Clone, Copy)]
+pub struct Example {
+    /// The name of the large file in a snapshot.
+    pub file: &'static str,
+    /// Hashes the records of the node that has this directory.
+    pub digest: fn(&Path) -> Result<blake3::Hash>,
+}
+
+/// Plays the story, or runs `node` if the story has started this process.
+pub fn play(example: Example, node: impl AsyncFnOnce(Setup) -> Result<()>) -> Result<()> {
+    let runtime = Runtime::new()?;
+    if let Some(setup) = Setup::of_this_process()? {
+        return runtime.block_on(node(setup));
+    }
+
+    let root = tempfile::tempdir()?;
+    let mut story = Story {
+        example,
+        client: Client { root: root.path().to_owned() },
+        processes: BTreeMap::new(),
+        links: BTreeMap::new(),
+        writing: Arc::default(),
+    };
+    runtime.block_on(async {
+        story.found_cluster().await?;
+        tokio::select! {
+            failed = write_for_ever(story.client.clone(), story.writing.clone()) => failed,
+            told = story.tell() => told,
+        }
+    })
+}
+
+struct Story {
+    example: Example,
+    client: Client,
+    processes: BTreeMap<u64, NodeProcess>,
+    /// The link in front of each node. It outlives the process, and so does its count.
+    links: BTreeMap<u64, TcpProxy>,
+    /// Whoever holds this pauses the writes.
+    writing: Arc<Mutex<()>>,
+}
+
+/// The join of one node.
+struct Join {
+    node: u64,
+    /// What the links had carried when it began.
+    earlier_bytes: u64,
+    /// The id and the large file of each snapshot that the node has pulled from, in order.
+    snapshots: Vec<([u8; 32], Vec<u8>)>,
+}
+
+impl Story {
+    async fn found_cluster(&mut self) -> Result<()> {
+        for id in FOUNDERS {
+            self.start(id).await?;
+        }
+        for first_key in (0..RECORDS).step_by(RECORDS_PER_BATCH as usize) {
+            self.client.commit(Command::Put(Put::random(first_key, RECORDS_PER_BATCH))).await?;
+        }
+        println!("nodes 1 to 3 have {RECORDS} records, and a client keeps overwriting them");
+        Ok(())
+    }
+
+    async fn tell(&mut self) -> Result<()> {
+        // Otherwise a newcomer would get the records from the log.
+        let loaded = self.client.commit(Command::Status).await?;
+        for id in FOUNDERS {
+            retry("the logs are compacted", || async {
+                ensure(self.client.status(id).await?.compacted >= loaded, "a log is too long")
+            })
+            .await?;
+        }
+
+        self.join_through_a_cut_and_a_crash(4).await?;
+        self.join_through_an_election(5).await?;
+        self.join_from_a_source_that_dies(6).await
+    }
+
+    async fn join_through_a_cut_and_a_crash(&mut self, node: u64) -> Result<()> {
+        let mut join = self.begin(node).await?;
+
+        let source = self.advance(&mut join, 25).await?.source;
+        println!("  25%: the link to node {source} is cut");
+        self.links[&source].cut(true);
+        sleep(Duration::from_millis(500)).await;
+        self.links[&source].cut(false);
+
+        self.advance(&mut join, 50).await?;
+        println!("  50%: node {node} is killed, and restarts");
+        self.processes.remove(&node);
+        self.start(node).await?;
+        let pull = self.watch(&mut join, |pull| pull.is_pulling).await?;
+        println!("  it resumes with {}", mib(pull.done_bytes));
+
+        self.finish(join).await
+    }
+
+    async fn join_through_an_election(&mut self, node: u64) -> Result<()> {
+        let mut join = self.begin(node).await?;
+        self.outdate_snapshot(&mut join).await?;
+
+        let source = self.advance(&mut join, 75).await?.source;
+        let successor = source % FOUNDERS.len() as u64 + 1;
+        println!("  75%: there is an election, which node {successor} wins");
+        retry("the election is won", || async {
+            let leader = self.client.leader().await?;
+            if leader != successor {
+                self.client.send(leader, Command::TransferLeader(successor)).await?;
+            }
+            ensure(leader == successor, "another node leads")
+        })
+        .await?;
+
+        self.await_other_source(&mut join, source).await?;
+        self.finish(join).await
+    }
+
+    async fn join_from_a_source_that_dies(&mut self, node: u64) -> Result<()> {
+        let mut join = self.begin(node).await?;
+        self.outdate_snapshot(&mut join).await?;
+
+        let source = self.advance(&mut join, 75).await?.source;
+        println!("  75%: node {source} is killed, and never returns");
+        self.processes.remove(&source);
+        // Otherwise the kernel would still deliver what the process had sent.
+        self.links[&source].cut(true);
+
+        self.await_other_source(&mut join, source).await?;
+        self.finish(join).await
+    }
+
+    async fn start(&mut self, id: u64) -> Result<()> {
+        let (process, link) = NodeProcess::spawn(&self.client.root, id).await?;
+        self.processes.insert(id, process);
+        self.links.insert(id, link);
+        Ok(())
+    }
+
+    async fn begin(&mut self, node: u64) -> Result<Join> {
+        let mut join = Join { node, earlier_bytes: self.wire_bytes(), snapshots: Vec::new() };
+        self.limit_links(TRICKLE_RATE);
+        self.start(node).await?;
+        self.client.commit(Command::AddLearner(node)).await?;
+
+        let source = self.watch(&mut join, |_| true).await?.source;
+        println!("\nnode {node} joins, and pulls a snapshot from node {source}");
+        Ok(join)
+    }
+
+    /// Lets this percentage of the snapshot cross the wire, and leaves the links at a trickle.
+    async fn advance(&self, join: &mut Join, percent: u64) -> Result<Pull> {
+        let goal = join.earlier_bytes + join.snapshot_bytes() * percent / 100;
+        retry("the transfer advances", || async {
+            // Slowing down on the way keeps a busy machine from overshooting.
+            let remaining = goal.saturating_sub(self.wire_bytes());
+            self.limit_links((remaining * 8).clamp(TRICKLE_RATE, FULL_RATE));
+            ensure(remaining == 0, "it is stuck")
+        })
+        .await?;
+
+        let pull = self.watch(join, |_| true).await?;
+        ensure(!pull.is_final, "the fault would miss the transfer")?;
+        Ok(pull)
+    }
+
+    /// Waits for so many writes that the next leader will offer a newer snapshot.
+    async fn outdate_snapshot(&self, join: &mut Join) -> Result<()> {
+        let outdated = self.advance(join, 50).await?.index + SNAPSHOT_EVERY + LOG_ENTRIES_KEPT;
+        retry("the snapshot is outdated", || async {
+            ensure(self.client.commit(Command::Status).await? > outdated, "writes are stuck")
+        })
+        .await
+    }
+
+    /// With raft-rs, a node may also finish its pull, if the source is alive and the log of the new
+    /// leader continues that snapshot.
+    async fn await_other_source(&self, join: &mut Join, old: u64) -> Result<()> {
+        let pull = self.watch(join, |pull| pull.source != old || pull.is_final).await?;
+        println!("  it continues with the snapshot of node {}", pull.source);
+        Ok(())
+    }
+
+    /// Waits until the pull meets a condition, and reads its snapshot while the source still has it.
+    async fn watch(&self, join: &mut Join, condition: impl Fn(&Pull) -> bool) -> Result<Pull> {
+        let root = &self.client.root;
+        let (pull, content) = retry("the pull goes on", || async {
+            let pull: Pull = endpoint(root, join.node).call("pull", ()).await?;
+            ensure(condition(&pull), "it is stuck")?;
+            if join.snapshots.last().is_some_and(|(id, _)| *id == pull.snapshot) {
+                return Ok((pull, None));
+            }
+
+            let stored: PathBuf = endpoint(root, pull.source).call("locate", pull.snapshot).await?;
+            Ok((pull, Some(fs::read(stored.join(self.example.file))?)))
+        })
+        .await?;
+
+        join.snapshots.extend(content.map(|content| (pull.snapshot, content)));
+        Ok(pull)
+    }
+
+    /// Lets the node catch up, and checks its records and what the join has cost.
+    async fn finish(&mut self, join: Join) -> Result<()> {
+        self.limit_links(FULL_RATE);
+        let behind = self.client.commit(Command::Status).await?;
+        self.await_applied(join.node, behind).await?;
+
+        let paused = self.writing.lock().await;
+        let last = self.client.commit(Command::Status).await?;
+        let leader = retry("a node leads", || self.client.leader()).await?;
+        self.await_applied(leader, last).await?;
+        self.await_applied(join.node, last).await?;
+        let digest = |id: u64| (self.example.digest)(&self.client.root.join(id.to_string()));
+        ensure(digest(join.node)? == digest(leader)?, "the records differ")?;
+        println!("  it has the same records as the leader");
+        drop(paused);
+
+        // It has played its part, and would only slow down the next join.
+        self.processes.remove(&join.node);
+
+        let wire = self.wire_bytes() - join.earlier_bytes;
+        let (snapshot, changed) = (join.snapshot_bytes(), join.changed_bytes());
+        let cost = (wire as f64 - changed as f64) / snapshot as f64;
+        println!(
+            "  {} on the wire = {cost:.3} x the snapshot of {} + {} of changed blocks",
+            mib(wire),
+            mib(snapshot),
+            mib(changed)
+        );
+        ensure(cost <= COST_MAX, "the join has cost too much")
+    }
+
+    async fn await_applied(&self, id: u64, index: u64) -> Result<()> {
+        retry("a node has caught up", || async {
+            ensure(self.client.status(id).await?.applied >= index, "it is behind")
+        })
+        .await
+    }
+
+    fn limit_links(&self, rate: u64) {
+        self.links.values().for_each(|link| link.limit(rate));
+    }
+
+    /// The bytes that all links have carried, in both directions.
+    fn wire_bytes(&self) -> u64 {
+        self.links.values().map(TcpProxy::bytes).sum()
+    }
+}
+
+impl Join {
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshots.last().map_or(0, |(_, content)| content.len() as u64)
+    }
+
+    /// The size of the blocks in which each snapshot differs from the one before.
+    fn changed_bytes(&self) -> u64 {
+        let mut changed = 0;
+        for pair in self.snapshots.windows(2) {
+            let mut old = pair[0].1.chunks(BLOCK_BYTES);
+            let new = pair[1].1.chunks(BLOCK_BYTES);
+            changed += new.filter(|block| old.next() != Some(block)).count() * BLOCK_BYTES;
+        }
+        changed as u64
+    }
+}
+
+async fn write_for_ever(client: Client, writing: Arc<Mutex<()>>) -> Result<()> {
     loop {
-        match attempt() {
-            Err(_) if Instant::now() < deadline => sleep(POLL),
+        sleep(WRITE_PAUSE).await;
+        let _writing = writing.lock().await;
+        client.commit(Command::Put(Put::random(rand::random_range(0..RECORDS), 1))).await?;
+    }
+}
+
+fn endpoint(root: &Path, id: u64) -> Endpoint {
+    Endpoint::new(&root.join(id.to_string()))
+}
+
+async fn retry<T, F>(goal: &str, attempt: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match timeout_at(deadline, attempt()).await.unwrap_or_else(|late| Err(late.into())) {
+            Err(_) if Instant::now() + POLL < deadline => sleep(POLL).await,
             Err(error) => return Err(format!("gave up waiting until {goal}: {error}").into()),
             done => return done,
         }
@@ -215,4 +354,8 @@ fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 
 fn ensure(is_true: bool, otherwise: &str) -> Result<()> {
     if is_true { Ok(()) } else { Err(otherwise.into()) }
+}
+
+fn mib(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / MIB as f64)
 }

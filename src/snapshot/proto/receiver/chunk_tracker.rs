@@ -3,15 +3,18 @@
 //! A chunk is staged when its CRC matches the manifest and the disk has acknowledged its last byte.
 //! A part is verified when its digest matches. After an interruption, the receiver requests only
 //! the missing bytes of a chunk.
+//!
+//! A chunk is *patched* if a search has found some of its blocks. Its gaps arrive in any order, so its
+//! CRC is not computed on the way. The check of the whole part covers it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::{Finding, PartCheck, StagedPrefix};
 use crate::limits::RANGES_PER_REQUEST_MAX;
 use crate::manifest::Manifest;
-use crate::proto::{ByteRange, ChunkSet, IncompletePart, PartialChunk};
-
-use super::{Finding, PartCheck, StagedPrefix};
+use crate::reuse::Ranges;
+use crate::{ByteRange, ChunkSet, IncompletePart, PartialChunk};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -49,6 +52,8 @@ struct Partial {
     generation: u32,
     /// Whether the chunk's first bytes came from an earlier request than its last bytes.
     spans_requests: bool,
+    /// If so, the lengths count bytes anywhere in the chunk.
+    is_patched: bool,
 }
 
 /// A write that the disk has not acknowledged.
@@ -154,32 +159,76 @@ impl ChunkTracker {
         self.verified as usize == self.parts.len()
     }
 
-    /// Records `finding`, the staged data that the disk has found for a part.
-    pub(super) fn handle_inspected(&mut self, part: u32, finding: Finding) {
+    /// Records `finding`, the staged data that the disk has found for a part. If it has a search, the
+    /// part counts as inspected only after `handle_searched`.
+    pub(super) fn handle_inspected(&mut self, part: u32, finding: &Finding) {
         let entry = &mut self.parts[part as usize];
         assert_eq!(entry.stage, Stage::Uninspected, "part {part} was inspected twice");
-        self.uninspected -= 1;
         match finding {
             Finding::Verified(_) => {
+                self.uninspected -= 1;
                 entry.staged.fill();
                 entry.stage = Stage::Verified;
                 self.verified += 1;
                 self.staged_bytes += self.manifest.parts[part as usize].bytes;
             }
-            Finding::Staged { chunks, prefixes, .. } => {
+            Finding::Staged { chunks, prefixes, reused, search } => {
                 assert_eq!(chunks.len(), entry.staged.len(), "the manifest has other chunks");
                 entry.stage = Stage::Incomplete;
                 for chunk in (0..chunks.len()).filter(|chunk| chunks.contains(*chunk)) {
                     self.staged_bytes += u64::from(self.manifest.chunk_bounds(part, chunk).1);
                 }
-                entry.staged = chunks;
-                for prefix in &prefixes {
+                entry.staged = chunks.clone();
+                for prefix in prefixes {
                     self.enter_prefix(part, prefix);
                 }
-                self.want_missing(part);
-                self.verify_if_complete(part);
+                if reused.bytes > 0 {
+                    self.dirty.insert(part);
+                }
+                if search.is_none() {
+                    self.handle_searched(part, &Ranges::default());
+                }
             }
         }
+    }
+
+    /// Records the bytes that a search has put into a part, and queues all that are still missing.
+    pub(super) fn handle_searched(&mut self, part: u32, found: &Ranges) {
+        self.uninspected -= 1;
+        let mut missing = Vec::new();
+        for chunk in 0..self.manifest.chunks(part) {
+            if self.parts[part as usize].staged.contains(chunk) {
+                continue;
+            }
+            let whole = self.manifest.chunk_range(part, chunk);
+            let kept = self.partial.get(&(part, chunk)).map_or(0, |partial| partial.received);
+            let rest = whole.start + u64::from(kept)..whole.end;
+            let gaps: Ranges = found.gaps(rest.clone()).into_iter().collect();
+            missing.extend(gaps.iter());
+
+            let found_bytes = rest.end - rest.start - gaps.bytes();
+            if found_bytes == 0 {
+                continue;
+            }
+            self.dirty.insert(part);
+            self.staged_bytes += found_bytes;
+            if gaps.bytes() == 0 {
+                self.partial.remove(&(part, chunk));
+                self.parts[part as usize].staged.insert(chunk);
+            } else {
+                let staged = kept + found_bytes as u32;
+                let patched =
+                    Partial { received: staged, staged, is_patched: true, ..Partial::default() };
+                self.partial.insert((part, chunk), patched);
+            }
+        }
+
+        for range in Ranges::from_iter(missing).iter() {
+            let bytes = range.end - range.start;
+            self.wanted_bytes += bytes;
+            self.wanted.push_back(ByteRange { part, offset: range.start, bytes });
+        }
+        self.verify_if_complete(part);
     }
 
     fn enter_prefix(&mut self, part: u32, prefix: &StagedPrefix) {
@@ -195,39 +244,10 @@ impl ChunkTracker {
             crc32c: prefix.crc32c,
             generation: 0,
             spans_requests: prefix.bytes > 0,
+            is_patched: false,
         };
         self.staged_bytes += u64::from(prefix.bytes);
         self.partial.insert((part, prefix.chunk), partial);
-    }
-
-    /// Queues every missing byte of a part, with adjacent chunks as one range.
-    fn want_missing(&mut self, part: u32) {
-        let mut run: Option<ByteRange> = None;
-        for chunk in 0..self.manifest.chunks(part) {
-            if self.parts[part as usize].staged.contains(chunk) {
-                continue;
-            }
-            let (offset, length) = self.manifest.chunk_bounds(part, chunk);
-            let kept = self.partial.get(&(part, chunk)).map_or(0, |partial| partial.received);
-            let start = offset + u64::from(kept);
-            let bytes = u64::from(length - kept);
-            match &mut run {
-                Some(run) if run.offset + run.bytes == start => run.bytes += bytes,
-                _ => {
-                    if let Some(done) = run.replace(ByteRange { part, offset: start, bytes }) {
-                        self.push_wanted(done);
-                    }
-                }
-            }
-        }
-        if let Some(done) = run {
-            self.push_wanted(done);
-        }
-    }
-
-    fn push_wanted(&mut self, range: ByteRange) {
-        self.wanted_bytes += range.bytes;
-        self.wanted.push_back(range);
     }
 
     /// Removes and returns the ranges for the next request. This is either a single bad chunk, or
@@ -270,14 +290,15 @@ impl ChunkTracker {
         }
     }
 
-    /// Processes received bytes. They must continue a chunk and must not go past its end. Returns
+    /// Processes received bytes. They must continue a chunk or fill a gap, and must not go past its end. Returns
     /// how many of them had already been received before.
     pub(super) fn receive(&mut self, ticket: u64, range: ByteRange, bytes: &[u8]) -> u64 {
         assert_eq!(range.bytes, bytes.len() as u64);
         let chunk = self.manifest.chunk_at(range.offset);
         let (offset, length) = self.manifest.chunk_bounds(range.part, chunk);
         let partial = self.partial.entry((range.part, chunk)).or_default();
-        let start = (range.offset - offset) as u32;
+        let start =
+            if partial.is_patched { partial.received } else { (range.offset - offset) as u32 };
         assert_eq!(start, partial.received, "bytes of a chunk came out of order");
         let end = start + bytes.len() as u32;
         assert!(end <= length, "bytes past the end of their chunk");
@@ -298,12 +319,16 @@ impl ChunkTracker {
         u64::from(resent)
     }
 
-    /// Checks a chunk after its last byte. `frame_is_good`: the CRC in the frame matched its bytes.
+    /// Checks a chunk after the last byte of a frame. `frame_is_good`: the CRC in the frame matched its bytes.
     pub(super) fn end_chunk(&mut self, part: u32, chunk: u32, frame_is_good: bool) -> ChunkOutcome {
         let (_, length) = self.manifest.chunk_bounds(part, chunk);
         let partial = self.partial[&(part, chunk)];
+        if partial.is_patched && partial.received < length {
+            return ChunkOutcome::Good;
+        }
         assert_eq!(partial.received, length, "a chunk is checked before its end");
-        if frame_is_good && partial.crc32c == self.manifest.chunk_crc32c(part, chunk) {
+        let is_right = frame_is_good && partial.crc32c == self.manifest.chunk_crc32c(part, chunk);
+        if is_right || partial.is_patched {
             let last =
                 self.writing.back_mut().expect("the last bytes were just queued for the disk");
             assert_eq!((last.part, last.chunk), (part, chunk));
@@ -434,7 +459,8 @@ impl ChunkTracker {
 
     /// Chunks that are not staged, although some of their bytes were received.
     pub(super) fn partial_chunks(&self) -> Vec<PartialChunk> {
-        let begun = self.partial.iter().filter(|(_, partial)| partial.delivered > 0);
+        let begun =
+            self.partial.iter().filter(|(_, partial)| partial.delivered > 0 && !partial.is_patched);
         let describe = |(&(part, chunk), partial): (&(u32, u32), &Partial)| PartialChunk {
             part,
             chunk,

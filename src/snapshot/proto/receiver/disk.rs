@@ -11,14 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::limits::{BITMAP_BYTES_INTERVAL, BITMAP_INTERVAL, PIECE_BYTES_MAX};
-use crate::proto::{ByteRange, Now, PullRecord};
-use crate::{FailureKind, Instant, TransferState};
-
 use super::chunk_tracker::{ChunkOutcome, ChunkTracker};
 use super::machine::Context;
 use super::pull::{Pull, Stop};
-use super::{DiskOperation, DiskResult, Finding, Origin, Output, PartCheck, RecordedPart};
+use super::{DiskOperation, DiskResult, Finding, Output, PartCheck, RecordedPart};
+use crate::limits::{BITMAP_BYTES_INTERVAL, BITMAP_INTERVAL, PIECE_BYTES_MAX};
+use crate::reuse::Reused;
+use crate::{ByteRange, FailureKind, Instant, Now, PullRecord, TransferState};
 
 const INSPECTIONS_MAX: usize = 32;
 /// Parts that are verified concurrently, while the pull continues.
@@ -37,6 +36,8 @@ pub(super) struct DiskWork {
     /// The pull record in the staging directory; None once the pull is planned.
     record: Option<Box<PullRecord>>,
     pub(super) next_inspect: u32,
+    /// Whether the last step of the planning has begun.
+    is_planned: bool,
     persist_due_at: Option<Instant>,
     /// Whether a counter has changed that must survive a crash.
     pub(super) persist_soon: bool,
@@ -46,6 +47,7 @@ pub(super) struct DiskWork {
 pub(super) enum Purpose {
     Open,
     Inspect(u32),
+    Search,
     CheckSpace,
     Write,
     Persist,
@@ -77,6 +79,10 @@ impl DiskWork {
 
     pub(super) fn is_pending(&self, ticket: u64) -> bool {
         self.pending.contains_key(&ticket)
+    }
+
+    pub(super) fn count(&self, purpose: Purpose) -> usize {
+        self.pending.values().filter(|pending| **pending == purpose).count()
     }
 
     fn is_busy_with(&self, purpose: Purpose) -> bool {
@@ -134,15 +140,12 @@ impl Pull {
                     remove: true,
                 });
             }
-            (Purpose::Open, DiskResult::Opened { record }) => {
-                self.handle_opened(record);
-                // A snapshot without files has nothing to inspect.
-                self.end_planning_if_inspected(context);
-            }
+            (Purpose::Open, DiskResult::Opened { record }) => self.handle_opened(record),
             (Purpose::Inspect(part), DiskResult::Inspected(finding)) => {
                 self.source.last_progress_at = now.instant;
-                self.handle_inspected(context, part, finding);
+                self.handle_inspected(part, finding);
             }
+            (Purpose::Search, DiskResult::Searched(search)) => self.continue_search(*search),
             (Purpose::CheckSpace, DiskResult::Done) => self.begin_pulling(context),
             (Purpose::Write, DiskResult::Done) => self.tracker().handle_written(ticket),
             (Purpose::Verify(part), DiskResult::Checked(check)) => {
@@ -159,12 +162,15 @@ impl Pull {
     }
 
     /// Starts the disk operations that have become possible.
-    pub(super) fn advance_disk(&mut self, context: &mut Context, now: Now) {
+    pub(super) fn advance_disk(&mut self, context: &mut Context, now: Now) -> Result<(), Stop> {
         if self.tracker.is_none() {
-            return;
+            return Ok(());
         }
         match self.state {
-            TransferState::Planning => self.inspect_parts(context),
+            TransferState::Planning => {
+                self.inspect_parts(context);
+                self.end_planning_if_inspected(context)?;
+            }
             TransferState::Pulling | TransferState::Verifying => {
                 self.stage_embedded(context);
                 self.verify_parts(context);
@@ -173,6 +179,7 @@ impl Pull {
             }
             _ => {}
         }
+        Ok(())
     }
 
     // ---- Planning.
@@ -200,34 +207,56 @@ impl Pull {
             disk.next_inspect += 1;
             let recorded = disk.record.as_ref().map(|record| recorded_part(record, part));
             let recorded = recorded.unwrap_or_default();
-            let operation = DiskOperation::Inspect { snapshot, part, recorded };
+            let block_bytes = context.options.block_bytes;
+            let operation = DiskOperation::Inspect { snapshot, part, block_bytes, recorded };
             disk.start(context, Purpose::Inspect(part), operation);
         }
     }
 
-    fn handle_inspected(&mut self, context: &mut Context, part: u32, finding: Finding) {
-        let (Finding::Verified(origin) | Finding::Staged { origin, .. }) = finding;
-        let before = self.staged_bytes();
-        self.tracker().handle_inspected(part, finding);
-        let bytes = self.staged_bytes() - before;
-        let counters = &mut self.progress.counters;
-        if origin != Origin::Here {
-            counters.reused += bytes;
+    fn handle_inspected(&mut self, part: u32, finding: Finding) {
+        self.tracker().handle_inspected(part, &finding);
+        match finding {
+            Finding::Verified(origin) => {
+                let mut reused = Reused::default();
+                reused.add(origin, self.tracker().manifest().parts[part as usize].bytes);
+                self.note_reused(reused);
+            }
+            Finding::Staged { reused, search, .. } => {
+                self.note_reused(reused);
+                if let Some(search) = search {
+                    self.continue_search(*search);
+                }
+            }
         }
-        if origin == Origin::OtherPartial {
-            counters.discarded = counters.discarded.saturating_sub(bytes);
-        }
-        self.end_planning_if_inspected(context);
     }
 
-    fn end_planning_if_inspected(&mut self, context: &mut Context) {
-        if self.tracker().is_inspected() {
-            // All reusable parts of other staged snapshots are in this snapshot now.
-            let keep = Some(self.offer.reference.id);
-            self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
-            let bytes = self.tracker().wanted_bytes();
-            self.disk.start(context, Purpose::CheckSpace, DiskOperation::CheckSpace { bytes });
+    pub(super) fn note_reused(&mut self, reused: Reused) {
+        let counters = &mut self.progress.counters;
+        counters.reused += reused.bytes;
+        counters.discarded = counters.discarded.saturating_sub(reused.of_other_pulls);
+    }
+
+    fn end_planning_if_inspected(&mut self, context: &mut Context) -> Result<(), Stop> {
+        if !self.tracker().is_inspected() || std::mem::replace(&mut self.disk.is_planned, true) {
+            return Ok(());
         }
+        if let Some(earlier) = context.on_hold.take()
+            && 2 * self.staged_bytes() < earlier.staged_bytes
+        {
+            return Err(Stop::Outdone(Box::new(earlier)));
+        }
+
+        // All that is of use in other staged snapshots is in this snapshot now.
+        let snapshot = self.offer.reference.id;
+        let keep = Some(snapshot);
+        self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
+        let bytes = self.tracker().wanted_bytes();
+        self.disk.start(
+            context,
+            Purpose::CheckSpace,
+            DiskOperation::CheckSpace { snapshot, bytes },
+        );
+        Ok(())
     }
 
     fn begin_pulling(&mut self, context: &mut Context) {

@@ -2,18 +2,18 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::PULL_STREAMS_MAX;
-use crate::manifest::{Manifest, ManifestError, decode_manifest};
-use crate::proto::timing::Random;
-use crate::proto::{Now, PullCounters, PullRequest, Throttle};
-use crate::{
-    ClusterId, FailureKind, Instant, SnapshotId, SnapshotOffer, SnapshotReference, TransferState,
-    TransferStatus, UnixTime,
-};
+use bytes::Bytes;
 
 use super::pull::{Pull, Stop};
 use super::{
     DiskOperation, DiskResult, Event, Input, Output, ReceiverOptions, StagedSnapshot, may_follow,
+};
+use crate::limits::PULL_STREAMS_MAX;
+use crate::manifest::{Manifest, ManifestError, decode_manifest};
+use crate::timing::Random;
+use crate::{
+    ClusterId, FailureKind, Instant, Now, PullCounters, PullRequest, SnapshotId, SnapshotOffer,
+    SnapshotReference, Throttle, TransferState, TransferStatus, UnixTime,
 };
 
 /// Runs one pull at a time, from the offer until the snapshot is durable.
@@ -38,10 +38,26 @@ pub(super) struct Context {
     pub(super) outputs: VecDeque<Output>,
     /// The newest offer of a snapshot other than the one being pulled.
     pub(super) alternative: Option<SnapshotOffer>,
+    /// The earlier pull, while the current one is only a trial.
+    pub(super) on_hold: Option<OnHold>,
+    /// The snapshot of the last trial that has failed.
+    pub(super) outdone: Option<SnapshotId>,
     last_id: u64,
 }
 
-pub(crate) fn check_offer(reference: &SnapshotReference, ours: ClusterId) -> Result<(), String> {
+/// A pull that was interrupted for a trial of another snapshot. Its staged data stays until that
+/// snapshot is planned.
+#[derive(Debug)]
+pub(super) struct OnHold {
+    offer: SnapshotOffer,
+    encoded: Option<Bytes>,
+    counters: PullCounters,
+    pub(super) staged_bytes: u64,
+    silent_since: Instant,
+}
+
+/// Says why a node of the cluster `ours` can never pull this snapshot.
+pub fn check_offer(reference: &SnapshotReference, ours: ClusterId) -> Result<(), String> {
     if reference.cluster != ours {
         return Err(format!("it belongs to another cluster, {}", reference.cluster));
     }
@@ -89,6 +105,8 @@ impl Receiver {
             paused: false,
             outputs: VecDeque::new(),
             alternative: None,
+            on_hold: None,
+            outdone: None,
             last_id: 0,
             options,
         };
@@ -191,6 +209,9 @@ impl Receiver {
             return pull.renew_offer(&mut self.context, now, offer);
         }
         let is_replaced = is_replaced(pull, &offer);
+        if is_replaced {
+            self.context.on_hold = None;
+        }
         self.context.alternative = Some(offer);
         if is_replaced {
             self.stop(now, Stop::Replaced);
@@ -269,22 +290,51 @@ impl Receiver {
                     self.begin(now, offer, PullCounters::default());
                 }
             }
-            Stop::Replaced => {
-                let mut counters = pull.progress.counters;
-                counters.discarded += pull.staged_bytes();
-                let offer = self.context.alternative.take().expect("there is an alternative offer");
-                if let Some(pull) = &mut self.pull {
-                    pull.end(&mut self.context, now, TransferState::Superseded, false);
-                }
-                self.begin(now, offer, counters);
+            Stop::Replaced => self.switch(now),
+            Stop::Interrupted { silent_since } => {
+                self.context.on_hold = Some(OnHold {
+                    offer: pull.offer.clone(),
+                    encoded: pull.encoded.clone(),
+                    counters: pull.progress.counters,
+                    staged_bytes: pull.staged_bytes(),
+                    silent_since,
+                });
+                self.switch(now);
             }
+            Stop::Outdone(earlier) => self.return_to(now, *earlier),
         }
+    }
+
+    /// Changes to the alternative offer, which reuses what it can of the staged data.
+    fn switch(&mut self, now: Now) {
+        let Some(pull) = &mut self.pull else { return };
+        let mut counters = pull.progress.counters;
+        counters.discarded += pull.staged_bytes();
+        pull.end(&mut self.context, now, TransferState::Superseded, false);
+        let offer = self.context.alternative.take().expect("there is an alternative offer");
+        self.begin(now, offer, counters);
+    }
+
+    /// Ends a trial. Its snapshot is the alternative again, for the end of the grace period.
+    fn return_to(&mut self, now: Now, earlier: OnHold) {
+        let Some(trial) = &mut self.pull else { return };
+        trial.end(&mut self.context, now, TransferState::Superseded, true);
+        self.context.outdone = Some(trial.offer.reference.id);
+        self.context.alternative.get_or_insert_with(|| trial.offer.clone());
+
+        let received = trial.progress.counters.received;
+        self.begin(now, earlier.offer, PullCounters { received, ..earlier.counters });
+        self.update(now, |pull, context| {
+            pull.source.gone_since = Some(earlier.silent_since);
+            earlier.encoded.map_or(Ok(()), |encoded| pull.resume(context, encoded, false))
+        });
     }
 
     /// Ends the pull and saves its status.
     fn end(&mut self, now: Now, state: TransferState, remove: bool) {
         let Some(pull) = &mut self.pull else { return };
         pull.end(&mut self.context, now, state, remove);
+        self.context.on_hold = None;
         let status = TransferStatus { bytes_per_second: 0, ..pull.status(&self.context, now) };
         let ticket = self.context.next_id();
         let operation = DiskOperation::SaveStatus(Box::new(status));
@@ -312,7 +362,7 @@ impl Receiver {
     /// Starts all operations that have become possible.
     fn advance(&mut self, now: Now) {
         self.update(now, |pull, context| {
-            pull.advance_disk(context, now);
+            pull.advance_disk(context, now)?;
             pull.advance_source(context, now);
             Ok(())
         });

@@ -11,6 +11,7 @@ mod disk;
 mod machine;
 mod pull;
 mod requests;
+mod search;
 mod source;
 mod table;
 #[cfg(test)]
@@ -22,22 +23,20 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::limits::{
-    DISK_RETRY_PAUSE, LEFTOVERS_KEPT_FOR, PULL_BACKOFF_MAX, PULL_BACKOFF_MIN, PULL_STALL_TIMEOUT,
-    PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE, UNWRITTEN_BYTES_MAX,
+    BLOCK_BYTES_DEFAULT, DISK_RETRY_PAUSE, LEFTOVERS_KEPT_FOR, PULL_BACKOFF_MAX, PULL_BACKOFF_MIN,
+    PULL_STALL_TIMEOUT, PULL_STREAMS_DEFAULT, RUN_BYTES_MAX, RUN_BYTES_MIN, SOURCE_GRACE,
+    UNWRITTEN_BYTES_MAX,
 };
 use crate::manifest::{Manifest, ManifestError};
-use crate::proto::{
-    ChunkHeader, ChunkSet, PartialChunk, PullRecord, PullRequest, PullResponse, RateLimit,
-    RefusalReason,
-};
+use crate::reuse::Reused;
+use crate::reuse::Search;
 use crate::{
-    ClusterId, Digest, FailureKind, Index, NodeId, SnapshotId, SnapshotOffer, SnapshotSource,
+    ChunkHeader, ChunkSet, ClusterId, Digest, FailureKind, Index, NodeId, PartialChunk, PullRecord,
+    PullRequest, PullResponse, RateLimit, RefusalReason, SnapshotId, SnapshotOffer, SnapshotSource,
     TransferStatus,
 };
 
-pub use machine::Receiver;
-#[cfg(feature = "tokio")]
-pub(crate) use machine::check_offer;
+pub use machine::{Receiver, check_offer};
 pub use table::{TRANSITIONS, may_follow};
 
 #[derive(Clone, Debug)]
@@ -52,6 +51,12 @@ pub struct ReceiverOptions {
     /// If the source is unreachable for longer than this, the receiver pulls another offered
     /// snapshot, or requests another offer.
     pub grace: Duration,
+    /// If the source is silent for this long, the receiver plans the pull of another offered snapshot.
+    /// It stays with that one if it can reuse at least half of what it has staged, and otherwise waits
+    /// for the rest of the grace period. `None`: it always waits.
+    pub trial_after: Option<Duration>,
+    /// The smallest unit of [reuse](crate::reuse) within a file; a power of two from 16 on.
+    pub block_bytes: u32,
     /// A connection without progress for longer than this is replaced.
     pub stall_timeout: Duration,
     pub backoff_min: Duration,
@@ -79,6 +84,8 @@ impl ReceiverOptions {
             streams: PULL_STREAMS_DEFAULT,
             rate_limit: RateLimit::default(),
             grace: SOURCE_GRACE,
+            trial_after: None,
+            block_bytes: BLOCK_BYTES_DEFAULT,
             stall_timeout: PULL_STALL_TIMEOUT,
             backoff_min: PULL_BACKOFF_MIN,
             backoff_max: PULL_BACKOFF_MAX,
@@ -99,8 +106,7 @@ impl ReceiverOptions {
 pub enum Input {
     /// A leader offers a snapshot. A pull of another snapshot continues, unless its source is gone.
     Offer(SnapshotOffer),
-    /// Like `Offer`, but only this snapshot will do. It takes over the staged files that it shares
-    /// with the current pull.
+    /// Like `Offer`, but only this snapshot will do. It reuses what the current pull has staged.
     Demand(SnapshotOffer),
     /// A staged snapshot was found at boot.
     Resume(Box<StagedSnapshot>),
@@ -241,10 +247,19 @@ pub enum DiskOperation {
     Inspect {
         snapshot: SnapshotId,
         part: u32,
+        block_bytes: u32,
         recorded: RecordedPart,
     },
-    /// Check that this much disk space is free besides the reserve.
+    /// Call [`Search::run`]. Answered by `Searched`.
+    Search {
+        snapshot: SnapshotId,
+        search: Box<Search>,
+        sums: Bytes,
+    },
+    /// Check that this much disk space is free besides the reserve, and besides the space that the
+    /// node needs to install the snapshot.
     CheckSpace {
+        snapshot: SnapshotId,
         bytes: u64,
     },
     Write {
@@ -301,6 +316,8 @@ pub enum DiskResult {
         record: Option<Box<PullRecord>>,
     },
     Inspected(Finding),
+    /// The search after its round.
+    Searched(Box<Search>),
     Checked(PartCheck),
     /// The disk is full. The operation waits for `RetryDisk`, which leads to another result, or for
     /// `DropDisk`.
@@ -318,8 +335,21 @@ pub enum DiskResult {
 pub enum Finding {
     /// The whole part, with the right digest.
     Verified(Origin),
-    /// Some chunks, each with the right CRC, and the beginnings of others.
-    Staged { origin: Origin, chunks: ChunkSet, prefixes: Vec<StagedPrefix> },
+    /// Some chunks, each with the right CRC, and the beginnings of others. A search may find more.
+    Staged {
+        chunks: ChunkSet,
+        prefixes: Vec<StagedPrefix>,
+        reused: Reused,
+        search: Option<Box<Search>>,
+    },
+}
+
+impl Finding {
+    /// Nothing exists of a part with this many chunks.
+    pub fn nothing(chunks: u32) -> Finding {
+        let chunks = ChunkSet::new(chunks);
+        Finding::Staged { chunks, prefixes: Vec::new(), reused: Reused::default(), search: None }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

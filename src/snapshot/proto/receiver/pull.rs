@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::manifest::Manifest;
-use crate::proto::timing::RateMeter;
-use crate::proto::{Now, PullCounters};
-use crate::{
-    EmbeddedSnapshot, FailureKind, Instant, NodeId, SnapshotOffer, SnapshotReference,
-    TransferState, TransferStatus, UnixTime,
-};
-
 use super::chunk_tracker::ChunkTracker;
 use super::disk::{DiskWork, Purpose};
-use super::machine::Context;
+use super::machine::{Context, OnHold};
 use super::requests::Requests;
+use super::search::Searches;
 use super::source::{Connection, SourceLink};
 use super::{DiskOperation, Event, Input, may_follow};
+use crate::manifest::Manifest;
+use crate::timing::RateMeter;
+use crate::{
+    EmbeddedSnapshot, FailureKind, Instant, NodeId, Now, PullCounters, SnapshotOffer,
+    SnapshotReference, TransferState, TransferStatus, UnixTime,
+};
 
 /// Interval of progress reports to the node.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,12 +27,15 @@ pub(super) struct Pull {
     pub(super) offer: SnapshotOffer,
     pub(super) state: TransferState,
     pub(super) manifest: Option<Arc<Manifest>>,
+    /// The bytes of the manifest.
+    pub(super) encoded: Option<Bytes>,
     /// Tracks the chunks, from the opening of the staging directory until the snapshot is durable.
     pub(super) tracker: Option<ChunkTracker>,
     /// Parts that came with the offer, until they are staged.
     pub(super) embedded: Option<Vec<Bytes>>,
     pub(super) source: SourceLink,
     pub(super) requests: Requests,
+    pub(super) searches: Searches,
     pub(super) disk: DiskWork,
     pub(super) progress: Progress,
 }
@@ -55,6 +57,10 @@ pub(super) enum Stop {
     Failed { kind: FailureKind, reason: String, remove: bool },
     /// There is an offer of another snapshot, which is pulled instead.
     Replaced,
+    /// The source is silent, so the pull is put on hold while the other offer is tried.
+    Interrupted { silent_since: Instant },
+    /// This pull was that trial, and has found too little to reuse. The earlier pull continues.
+    Outdone(Box<OnHold>),
 }
 
 impl Pull {
@@ -64,9 +70,11 @@ impl Pull {
             offer,
             state: TransferState::Offered,
             manifest: None,
+            encoded: None,
             tracker: None,
             embedded: None,
             requests: Requests::default(),
+            searches: Searches::default(),
             disk: DiskWork::default(),
             progress: Progress {
                 counters,
@@ -180,6 +188,7 @@ impl Pull {
         let manifest = Arc::new(manifest);
         self.enter(TransferState::Planning);
         self.manifest = Some(Arc::clone(&manifest));
+        self.encoded = Some(encoded.clone());
         let operation = DiskOperation::Open { snapshot: id, encoded, manifest };
         self.disk.start(context, Purpose::Open, operation);
         Ok(())
@@ -237,7 +246,12 @@ impl Pull {
         let has_moved = std::mem::replace(&mut self.progress.reported, done) != done;
         // At a low rate limit, the next read may be far in the future.
         let waits_for_rate = context.throttle.ready_at(now.instant).is_some();
-        has_moved || self.has_all_bytes() || self.source.queued_ahead.is_some() || waits_for_rate
+        let is_searching = self.disk.count(Purpose::Search) > 0;
+        has_moved
+            || is_searching
+            || self.has_all_bytes()
+            || self.source.queued_ahead.is_some()
+            || waits_for_rate
     }
 
     /// See `Receiver::reads_at`.

@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::Instant;
-use crate::proto::{ByteRange, ChunkHeader, Now, PullRequest, RefusalReason};
-
 use super::chunk_tracker::ChunkOutcome;
 use super::disk::Purpose;
 use super::machine::Context;
 use super::pull::{Pull, Stop};
 use super::source::{Connection, Unusable};
 use super::{DiskOperation, Input, Output};
+use crate::{ByteRange, ChunkHeader, Instant, Now, PullRequest, RefusalReason};
 
 /// After this many complete but wrong responses for one chunk, the receiver asks the source to
 /// check its copy of the part.
@@ -107,20 +105,26 @@ impl Pull {
         input: Input,
     ) -> Result<(), Stop> {
         match input {
-            Input::Receiving { request } if self.requests.contains(request) => {
+            Input::Receiving { request } if self.awaits(request) => {
                 self.source.note_progress(now);
                 Ok(())
             }
-            Input::Queued { request, ahead } if self.requests.contains(request) => {
-                self.source.note_progress(now);
-                self.source.queued_ahead = Some(ahead);
-                Ok(())
+            Input::Queued { request, ahead } if self.awaits(request) => {
+                self.handle_queued(context, now, ahead)
             }
-            Input::Refused { request, reason, message } if self.requests.contains(request) => {
+            Input::Refused { request, reason, message } if self.awaits(request) => {
                 self.handle_refused(context, now, request, reason, message)
             }
             Input::Manifest { request, bytes } if self.requests.manifest == Some(request) => {
                 self.handle_manifest(context, now, bytes)
+            }
+            Input::Frame { request, header } if self.searches.contains(request) => {
+                self.handle_sums_frame(context, now, request, header)
+            }
+            Input::Data { request, bytes, wire_bytes } if self.searches.contains(request) => {
+                self.note_data(context, now, bytes.len() as u64, wire_bytes);
+                self.handle_sums(context, request, &bytes);
+                Ok(())
             }
             Input::Frame { request, header } => self.handle_frame(context, now, request, header),
             Input::Data { request, bytes, wire_bytes } => {
@@ -129,7 +133,7 @@ impl Pull {
             Input::Verdict { request, part_is_good } => {
                 self.handle_verdict(context, now, request, part_is_good)
             }
-            Input::RequestEnded { request, failure } if self.requests.contains(request) => {
+            Input::RequestEnded { request, failure } if self.awaits(request) => {
                 // Complete requests were already removed, so this request did not receive all its
                 // data.
                 let reason = failure.unwrap_or_else(|| "its answer ended early".to_owned());
@@ -140,9 +144,24 @@ impl Pull {
         }
     }
 
+    fn awaits(&self, request: u64) -> bool {
+        self.requests.contains(request) || self.searches.contains(request)
+    }
+
+    fn note_data(&mut self, context: &mut Context, now: Now, bytes: u64, wire_bytes: u64) {
+        self.source.note_progress(now);
+        self.source.queued_ahead = None;
+        self.source.queued_since = None;
+        self.source.complaints.broken_requests = 0;
+        context.throttle.take(now.instant, wire_bytes);
+        self.progress.rate.add(now.instant, bytes);
+        self.progress.counters.received += bytes;
+    }
+
     /// Removes all requests, and queues the ranges that they did not deliver.
     pub(super) fn drop_requests(&mut self, context: &mut Context) {
         self.source.queued_ahead = None;
+        self.searches.drop_requests(context);
         let ranges = std::mem::take(&mut self.requests.ranges);
         let checks = std::mem::take(&mut self.requests.checks);
         let requests = ranges.iter().map(|range| range.request);
@@ -172,7 +191,7 @@ impl Pull {
             self.tracker().give_back(broken.ranges);
         } else if let Some((part, chunk)) = requests.checks.remove(&request) {
             self.tracker().retry_chunk(part, chunk);
-        } else {
+        } else if !self.searches.forget(request) {
             requests.manifest = None;
         }
         self.requests.paused_until = now.instant + PAUSE;
@@ -199,6 +218,9 @@ impl Pull {
             RefusalReason::UnknownSnapshot => {
                 let reason = format!("it does not have the snapshot: {message}");
                 return self.leave_source(context, now, Unusable::Missing, reason);
+            }
+            RefusalReason::Malformed if self.searches.contains(request) => {
+                self.handle_sums_refused(context);
             }
             RefusalReason::Quarantined | RefusalReason::OutOfRange | RefusalReason::Malformed => {
                 let reason = format!("it refused the request ({reason:?}): {message}");
@@ -280,7 +302,7 @@ impl Pull {
         let tracker = self.tracker.as_mut().expect("a pull that receives bytes has a tracker");
         let expected = known.ranges.front().map(|range| tracker.manifest().first_frame(*range));
         let ChunkHeader { part, offset, bytes, .. } = header;
-        let found = ByteRange { part, offset, bytes: u64::from(bytes) };
+        let found = header.range();
         if known.frame.is_some() || expected != Some(found) {
             let reason = format!("it sent {found:?} instead of {expected:?}");
             return self.leave_source(context, now, Unusable::Corrupt, reason);
@@ -306,12 +328,7 @@ impl Pull {
         if requests[position].ranges.is_empty() {
             requests.swap_remove(position);
         }
-        self.source.note_progress(now);
-        self.source.queued_ahead = None;
-        self.source.complaints.broken_requests = 0;
-        context.throttle.take(now.instant, wire_bytes);
-        self.progress.rate.add(now.instant, piece.bytes);
-        self.progress.counters.received += piece.bytes;
+        self.note_data(context, now, piece.bytes, wire_bytes);
 
         let snapshot = self.offer.reference.id;
         let ByteRange { part, offset, .. } = piece;

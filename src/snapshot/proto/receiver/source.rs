@@ -7,14 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::SOURCES_MAX;
-use crate::proto::Now;
-use crate::proto::timing::jittered;
-use crate::{FailureKind, Instant, NodeId, SnapshotSource, TransferState};
-
 use super::machine::Context;
 use super::pull::{Pull, Stop};
 use super::{Event, Output, ReceiverOptions};
+use crate::limits::{QUEUED_MAX, SOURCES_MAX};
+use crate::timing::jittered;
+use crate::{FailureKind, Instant, NodeId, Now, SnapshotSource, TransferState};
 
 /// The current source and the connection to it.
 #[derive(Debug)]
@@ -33,6 +31,8 @@ pub(super) struct SourceLink {
     pub(super) was_cut: bool,
     pub(super) last_error: String,
     pub(super) queued_ahead: Option<u32>,
+    /// When the source first made this pull wait, since its last data.
+    pub(super) queued_since: Option<Instant>,
     wants_new_offer: bool,
     pub(super) complaints: Complaints,
 }
@@ -101,6 +101,7 @@ impl SourceLink {
             was_cut: false,
             last_error: String::new(),
             queued_ahead: None,
+            queued_since: None,
             wants_new_offer: false,
             complaints: Complaints::default(),
         }
@@ -246,6 +247,27 @@ impl Pull {
         Ok(())
     }
 
+    /// Keeps the place in the queue of the source. But a source may make the pull wait for ever, so the
+    /// node hears of a long wait.
+    pub(super) fn handle_queued(
+        &mut self,
+        context: &mut Context,
+        now: Now,
+        ahead: u32,
+    ) -> Result<(), Stop> {
+        self.source.note_progress(now);
+        self.source.queued_ahead = Some(ahead);
+        if *self.source.queued_since.get_or_insert(now.instant) + QUEUED_MAX > now.instant {
+            return Ok(());
+        }
+        if context.alternative.is_some() {
+            return Err(Stop::Replaced);
+        }
+        self.source.queued_since = None;
+        self.request_new_offer(context, now);
+        Ok(())
+    }
+
     fn request_new_offer(&mut self, context: &mut Context, now: Now) {
         if !std::mem::replace(&mut self.source.wants_new_offer, true) {
             context.emit(Event::WantsNewOffer(Box::new(self.status(context, now))));
@@ -297,6 +319,7 @@ impl Pull {
             return Ok(());
         }
         self.end_grace_period(context, now)?;
+        self.begin_trial(context, now)?;
         if !self.awaits_source(context, now) {
             self.source.last_progress_at = now.instant;
         } else if self.source.last_progress_at + stall_timeout <= now.instant {
@@ -314,10 +337,32 @@ impl Pull {
         match self.source.connection {
             Connection::Connecting { .. } => true,
             Connection::Up { .. } => {
-                !self.requests.is_empty() && (self.tracker.is_none() || may_read())
+                (!self.requests.is_empty() || self.searches.has_requests())
+                    && (self.tracker.is_none() || may_read())
             }
             Connection::Waiting { .. } | Connection::Unavailable => false,
         }
+    }
+
+    /// Tries the alternative offer once the source has been silent for `trial_after`.
+    fn begin_trial(&self, context: &Context, now: Now) -> Result<(), Stop> {
+        let Some((after, offer)) = context.options.trial_after.zip(context.alternative.as_ref())
+        else {
+            return Ok(());
+        };
+        let stalled_since =
+            self.awaits_source(context, now).then_some(self.source.last_progress_at);
+        let Some(silent_since) = self.source.gone_since.or(stalled_since) else { return Ok(()) };
+
+        // During the planning, it is not known yet what a change would lose.
+        let is_planned = self.state == TransferState::Pulling;
+        if is_planned
+            && silent_since + after <= now.instant
+            && context.outdone != Some(offer.reference.id)
+        {
+            return Err(Stop::Interrupted { silent_since });
+        }
+        Ok(())
     }
 
     /// Switches to the alternative offer once the source has been unreachable for too long. Without
@@ -357,6 +402,7 @@ impl Pull {
                     TransferState::Offered | TransferState::FetchingManifest => {
                         self.request_manifest(context, attempt);
                     }
+                    TransferState::Planning => self.request_sums(context, now, attempt),
                     TransferState::Pulling => self.request_ranges(context, now, attempt),
                     _ => {}
                 }

@@ -12,9 +12,10 @@ use goldenscript::{Command, Context, Runner};
 
 use super::*;
 use crate::limits::CHUNK_BYTES_MIN;
-use crate::proto::sample::{CLUSTER, Content};
-use crate::proto::{ByteRange, Now};
-use crate::{EmbeddedSnapshot, Instant, SnapshotReference, TransferState, UnixTime};
+use crate::sample::{CLUSTER, Content};
+use crate::{
+    ByteRange, EmbeddedSnapshot, Instant, Now, SnapshotReference, TransferState, UnixTime,
+};
 
 const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 
@@ -129,6 +130,7 @@ impl Script {
                 let name = self.by_id(snapshot).0;
                 format!("request #{nick}: check part {part} of {name}, chunk {chunk} is bad")
             }
+            PullRequest::Sums { .. } => unreachable!("no inspection here starts a search"),
             PullRequest::Ranges { snapshot, ranges } => {
                 let shown: Vec<String> = ranges
                     .iter()
@@ -146,7 +148,10 @@ impl Script {
                 format!("disk: open {}", self.by_id(*snapshot).0)
             }
             DiskOperation::Inspect { part, .. } => format!("disk: inspect part {part}"),
-            DiskOperation::CheckSpace { bytes } => format!("disk: check for {bytes} free bytes"),
+            DiskOperation::Search { search, .. } => format!("disk: search part {}", search.part),
+            DiskOperation::CheckSpace { bytes, .. } => {
+                format!("disk: check for {bytes} free bytes")
+            }
             DiskOperation::Write { part, offset, bytes, .. } => {
                 format!("disk: write {part}:{offset}+{}", bytes.len())
             }
@@ -225,11 +230,9 @@ impl Script {
     fn healthy(&self, operation: &DiskOperation) -> DiskResult {
         match operation {
             DiskOperation::Open { .. } => DiskResult::Opened { record: None },
-            DiskOperation::Inspect { snapshot, part, .. } => {
-                let chunks = ChunkSet::new(self.by_id(*snapshot).1.manifest.chunks(*part));
-                let origin = Origin::Here;
-                DiskResult::Inspected(Finding::Staged { origin, chunks, prefixes: Vec::new() })
-            }
+            DiskOperation::Inspect { snapshot, part, .. } => DiskResult::Inspected(
+                Finding::nothing(self.by_id(*snapshot).1.manifest.chunks(*part)),
+            ),
             DiskOperation::Verify { snapshot, part } => {
                 let manifest = &self.by_id(*snapshot).1.manifest;
                 let digest = manifest.parts[*part as usize].digest;
@@ -381,7 +384,7 @@ fn refusal(name: Option<&str>) -> Result<RefusalReason, String> {
 }
 
 fn run(name: &str) {
-    let path = format!("proto/testscripts/receiver/{name}");
+    let path = format!("testscripts/receiver/{name}");
     goldenscript::run(&mut Script::new(), path).expect("the script runs");
 }
 
@@ -590,15 +593,70 @@ fn many_small_parts_share_requests() {
     let manifest = Arc::new(Content::random(40, &[600; 5_000], 17).manifest);
     let mut tracker = chunk_tracker::ChunkTracker::new(manifest);
     for part in 0..5_000 {
-        let chunks = ChunkSet::new(1);
-        tracker.handle_inspected(
-            part,
-            Finding::Staged { origin: Origin::Here, chunks, prefixes: Vec::new() },
-        );
+        tracker.handle_inspected(part, &Finding::nothing(1));
     }
     let requests = std::iter::repeat_with(|| tracker.take(RUN_BYTES_MIN));
     let requests = requests.take_while(|ranges| !ranges.is_empty()).count();
     assert!(requests < 60, "{requests} requests for 5000 parts");
+}
+
+/// Pulls one chunk of `s1`, whose source then dies, and plans `s2` with this result for its large part.
+fn try_other_snapshot(inspected: Option<&str>) -> (Script, TransferStatus) {
+    let mut script = Script::new();
+    let trial_after = Some(Duration::from_secs(3));
+    let options = ReceiverOptions { trial_after, ..ReceiverOptions::new(9, CLUSTER, 1) };
+    script.receiver = Receiver::new(options, None, script.now());
+    begin(&mut script);
+    script.run_disk(None);
+    script.chunk(None, false).expect("it was requested");
+    script.run_disk(None);
+
+    let other = script.content("s2").expect("known");
+    script.send(offer(other.reference(&[2]), 50));
+    script.now_ms += 3_000;
+    script.receiver.handle_timer(script.now());
+    script.drain();
+    script.send(Input::Connected { attempt: script.attempt });
+    let request = script.other.pop().expect("the other manifest is requested");
+    script.send(Input::Manifest { request, bytes: other.encoded });
+    let text = script.run_disk(inspected) + &script.run_disk(None);
+    assert_eq!(text.contains("disk: remove s2"), inspected.is_none(), "{text}");
+
+    let status = script.receiver.status(script.now()).expect("it pulls");
+    (script, status)
+}
+
+#[test]
+fn a_silent_source_is_left_at_once_if_the_other_snapshot_reuses_its_data() {
+    let (_, status) = try_other_snapshot(Some("reused"));
+    assert_eq!((status.index, status.discarded_bytes), (50, 0));
+}
+
+#[test]
+fn a_silent_source_gets_its_grace_period_if_a_change_would_lose_its_data() {
+    let (mut script, status) = try_other_snapshot(None);
+    assert_eq!((status.index, status.discarded_bytes), (40, 0));
+
+    let index_at = |script: &mut Script, now_ms| {
+        script.now_ms = now_ms;
+        script.receiver.handle_timer(script.now());
+        script.receiver.status(script.now()).expect("it pulls").index
+    };
+    assert_eq!(index_at(&mut script, 59_000), 40);
+    assert_eq!(index_at(&mut script, 60_000), 50);
+}
+
+#[test]
+fn a_source_cannot_make_a_pull_wait_for_ever_in_silence() {
+    let mut script = Script::new();
+    begin(&mut script);
+    script.run_disk(None);
+    let request = script.requested[0].0;
+    assert_eq!(script.send(Input::Queued { request, ahead: 1 }), "");
+
+    script.now_ms += crate::limits::QUEUED_MAX.as_millis() as u64;
+    let text = script.send(Input::Queued { request, ahead: 1 });
+    assert!(text.contains("another offer is needed"), "{text}");
 }
 
 /// Offers `s1` with its data. `corruption` may change the data.

@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::limits::{REQUESTS_PER_RECEIVER_MAX, SENDER_FRAMES_AHEAD_MAX};
-use crate::proto::{ByteRange, PullRequest, PullResponse, RefusalReason, Throttle};
-use crate::{Instant, NodeId, SnapshotId};
-
 use super::open_snapshots::Snapshots;
 use super::sessions::Sessions;
-use super::{Input, OpenFailure, OpenSnapshot, Output, SenderOptions};
+use super::{FrameSpec, Input, OpenFailure, OpenSnapshot, Output, SenderOptions};
+use crate::limits::{REQUESTS_PER_RECEIVER_MAX, SENDER_FRAMES_AHEAD_MAX};
+use crate::{
+    ByteRange, Instant, NodeId, PullRequest, PullResponse, RefusalReason, SnapshotId, Throttle,
+};
 
 /// Interval at which the source sends a waiting receiver its position in the queue.
 const QUEUED_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +39,8 @@ enum Work {
     Ranges {
         /// Ranges that are not read yet.
         left: VecDeque<ByteRange>,
+        /// See [`FrameSpec::block_bytes`].
+        block_bytes: Option<u32>,
         /// Whether `RangesFollow` was sent, the response that precedes the frames.
         is_answered: bool,
         /// Buffered bytes of the frames being read or sent, oldest first.
@@ -49,6 +51,25 @@ enum Work {
     CheckPart {
         part: u32,
     },
+}
+
+impl From<PullRequest> for Work {
+    fn from(request: PullRequest) -> Work {
+        let (ranges, block_bytes) = match request {
+            PullRequest::Manifest { .. } => return Work::Manifest,
+            PullRequest::Suspect { part, .. } => return Work::CheckPart { part },
+            PullRequest::Ranges { ranges, .. } => (ranges, None),
+            PullRequest::Sums { ranges, block_bytes, .. } => (ranges, Some(block_bytes)),
+        };
+        let in_flight = VecDeque::new();
+        Work::Ranges {
+            left: ranges.into(),
+            block_bytes,
+            is_answered: false,
+            in_flight,
+            ready: None,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -223,22 +244,8 @@ impl Sender {
             Err(problem) => return self.refuse(stream, RefusalReason::Malformed, problem),
         };
 
-        let (snapshot, work) = match request {
-            PullRequest::Manifest { snapshot } => (snapshot, Work::Manifest),
-            PullRequest::Ranges { snapshot, ranges } => {
-                let left = ranges.into();
-                (
-                    snapshot,
-                    Work::Ranges {
-                        left,
-                        is_answered: false,
-                        in_flight: VecDeque::new(),
-                        ready: None,
-                    },
-                )
-            }
-            PullRequest::Suspect { snapshot, part, .. } => (snapshot, Work::CheckPart { part }),
-        };
+        let snapshot = request.snapshot();
+        let work = Work::from(request);
         if let Some(reason) = self.snapshots.quarantine_reason(snapshot).cloned() {
             return self.refuse(stream, RefusalReason::Quarantined, reason);
         }
@@ -339,11 +346,13 @@ impl Sender {
             let is_starving = !self.has_bytes_in_flight(id);
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             let Some(open) = self.snapshots.get(stream.snapshot) else { continue };
-            let Work::Ranges { left, in_flight, .. } = &mut stream.work else { continue };
+            let Work::Ranges { left, block_bytes, in_flight, .. } = &mut stream.work else {
+                continue;
+            };
             let Some(front) = left.front_mut() else { continue };
 
             let range = open.manifest.first_frame(*front);
-            // A chunk is read whole to check its CRC, even if only some of it is sent.
+            // A frame counts as a whole chunk, so that the limit also bounds the number of reads.
             let chunk = open.manifest.chunk_at(front.offset);
             let buffered = u64::from(open.manifest.chunk_bounds(front.part, chunk).1);
             let is_full = in_flight.len() >= SENDER_FRAMES_AHEAD_MAX
@@ -362,7 +371,8 @@ impl Sender {
             }
             in_flight.push_back(buffered);
             let snapshot = stream.snapshot;
-            self.outputs.push_back(Output::ReadFrame { stream: id, snapshot, range });
+            let frame = FrameSpec { range, block_bytes: *block_bytes };
+            self.outputs.push_back(Output::ReadFrame { stream: id, snapshot, frame });
         }
     }
 

@@ -18,10 +18,9 @@ use bytes::Bytes;
 
 use crate::limits::{PULL_STALL_TIMEOUT, PULLS_SERVED_MAX, SENDER_BUFFER_BYTES_MAX};
 use crate::manifest::Manifest;
-use crate::proto::{ByteRange, PullRequest, PullResponse, RateLimit};
-use crate::{NodeId, SnapshotId};
+use crate::{NodeId, PullRequest, PullResponse, RateLimit, SnapshotId};
 
-pub use frame::cut_frame;
+pub use frame::FrameSpec;
 pub use machine::Sender;
 
 #[derive(Clone, Debug)]
@@ -140,12 +139,12 @@ pub enum Output {
         stream: u64,
         snapshot: SnapshotId,
     },
-    /// Read a chunk, check its CRC, and queue the bytes in `range` as the next frame of the stream.
+    /// Read the bytes of a frame, and queue it as the next frame of the stream.
     /// Answered by `PieceReady` or `FrameFailed`.
     ReadFrame {
         stream: u64,
         snapshot: SnapshotId,
-        range: ByteRange,
+        frame: FrameSpec,
     },
     /// Send the next bytes of the current frame; its header precedes the first bytes. Answered by
     /// `PieceReady`, or by `FrameSent` at the end of the frame.

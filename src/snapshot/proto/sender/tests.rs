@@ -8,10 +8,11 @@ use std::time::Duration;
 use goldenscript::{Command, Context, Runner};
 
 use super::*;
+use crate::ByteRange;
 use crate::Instant;
 use crate::limits::CHUNK_BYTES_MIN;
-use crate::proto::sample::Content;
-use crate::proto::timing::Random;
+use crate::sample::Content;
+use crate::timing::Random;
 
 const CHUNK: usize = CHUNK_BYTES_MIN as usize;
 
@@ -53,7 +54,7 @@ impl Script {
                 Output::Release { snapshot } => format!("release {}", self.show(snapshot)),
                 Output::Respond { stream, response } => format!("{stream}: {response:?}"),
                 Output::SendManifest { stream, .. } => format!("{stream}: send the manifest"),
-                Output::ReadFrame { stream, range, .. } => {
+                Output::ReadFrame { stream, frame: FrameSpec { range, .. }, .. } => {
                     format!("{stream}: read {}:{}+{}", range.part, range.offset, range.bytes)
                 }
                 Output::SendPiece { stream, bytes } => format!("{stream}: send {bytes} B"),
@@ -172,7 +173,7 @@ impl Runner for Script {
 }
 
 fn run(name: &str) {
-    let path = format!("proto/testscripts/sender/{name}");
+    let path = format!("testscripts/sender/{name}");
     goldenscript::run(&mut Script::new(), path).expect("the script runs");
 }
 
@@ -331,7 +332,7 @@ fn the_rate_limit_applies_to_all_receivers_together() {
         let mut inputs = Vec::new();
         while let Some(output) = script.sender.poll_output() {
             match output {
-                Output::ReadFrame { stream, range, .. } => {
+                Output::ReadFrame { stream, frame: FrameSpec { range, .. }, .. } => {
                     left.insert(stream, range.bytes);
                     inputs.push(Input::PieceReady { stream, bytes: range.bytes });
                 }

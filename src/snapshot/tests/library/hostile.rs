@@ -6,9 +6,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use prost::encoding::{bytes as bytes_field, string, uint32, uint64};
-use ratoon_snapshot::proto::{ChunkHeader, PullRequest, PullResponse, wire};
-use ratoon_snapshot::transport::{Connection, RecvStream, SendStream, Stream};
-use ratoon_snapshot::{Digest, FailureKind, PullError, SnapshotReference, SnapshotSource};
+use ratoon_snapshot::transport::{Connection, Connector, RecvStream, SendStream, Stream};
+use ratoon_snapshot::{FailureKind, PullError};
+use ratoon_snapshot_proto::{
+    ChunkHeader, Digest, PullRequest, PullResponse, SnapshotOffer, SnapshotReference,
+    SnapshotSource, wire,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -56,17 +59,13 @@ struct Liar {
 
 #[async_trait]
 impl Connector for Liar {
-    async fn connect(&self, _: NodeId, _: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
+    async fn connect(&self, _: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
         Ok(Arc::new(Liar { closed: CancellationToken::new(), ..self.clone() }))
     }
 }
 
 #[async_trait]
 impl Connection for Liar {
-    fn peer(&self) -> NodeId {
-        1
-    }
-
     async fn open(&self) -> io::Result<Stream> {
         let (sender, answers) = mpsc::unbounded_channel();
         Ok((Box::new(Request(self.clone(), sender)), Box::new(Answer(answers, Bytes::new()))))
@@ -97,7 +96,7 @@ impl SendStream for Request {
                 let follows = PullResponse::ManifestFollows { bytes: manifest.len() as u64 };
                 [&framed(&follows)[..], manifest].concat().into()
             }
-            PullRequest::Ranges { .. } => data.clone(),
+            PullRequest::Ranges { .. } | PullRequest::Sums { .. } => data.clone(),
             PullRequest::Suspect { .. } => {
                 framed(&PullResponse::Verdict { part_is_good: true }).into()
             }
@@ -138,19 +137,14 @@ async fn pull(names: &[String], length: u64, data: Vec<u8>) -> Result<Snapshot, 
     let mut config = Config::new(2, "unused", root.path().join("a/b/c/d/e"));
     config.source_timeout = Duration::from_millis(500);
     let liar = Liar { manifest, data: data.into(), closed: CancellationToken::new() };
-    let transfers = Transfers::start(config, liar).unwrap();
-    let result = timeout(PATIENCE, transfers.pull(offer)).await.unwrap();
-    drop(transfers);
-    // The receiver may still be removing its own files.
-    while result.is_err() {
-        if let Ok(written) = list_files(root.path()) {
-            assert!(
-                written.iter().all(|name| name.starts_with("a/b/c/d/e/incoming/")),
-                "{written:?}"
-            );
-            break;
-        }
-    }
+    let transfers = Transfers::start(config, liar).await.unwrap();
+    let result = timeout(PATIENCE, transfers.pull(offer.try_into().unwrap())).await.unwrap();
+    transfers.shutdown().await;
+
+    let is_own =
+        |name: &String| name.starts_with("a/b/c/d/e/incoming/") || name == "a/b/c/d/e/secret";
+    let written = list_files(root.path()).unwrap();
+    assert!(result.is_ok() || written.iter().all(is_own), "{written:?}");
     result
 }
 
@@ -208,16 +202,16 @@ async fn a_second_offer_cannot_make_the_record_of_a_pull_too_large() {
     let receiver = Node::start(2).await;
     let tree = files(&[("file", 2 * MIB)]);
     let offer = source.offer(1, &tree);
-    let mut padded = offer.clone();
+    let mut padded = SnapshotOffer::from(offer.clone());
     let reference = &mut padded.reference;
     (reference.total_bytes, reference.parts, reference.manifest_bytes) = (0, 0, 1);
-    reference.sources.extend(vec![SnapshotSource { node: 9, address: "a".repeat(240) }; 16]);
+    reference.sources.extend(vec![SnapshotSource { node: 9, address: "a".repeat(235) }; 16]);
     reference.sources.push(SnapshotSource { node: 9, address: "a".to_owned() });
     while reference.encode().unwrap().len() < 4_096 {
         reference.sources.last_mut().unwrap().address.push('a');
     }
     receiver.transfers.pull_if_idle(offer);
-    assert_has(receiver.pull(padded).await.directory(), &tree);
+    assert_is(&receiver.pull(padded.try_into().unwrap()).await, &tree);
 }
 
 #[tokio::test]
@@ -234,7 +228,7 @@ async fn a_hostile_receiver_is_disconnected_and_harms_nobody() {
             async { while stream.write_u8(0).await.is_ok() && !is_at_end(&mut stream).await {} };
         timeout(PATIENCE, closed).await.unwrap();
     }
-    assert_has(receiver.pull(source.offer(1, &tree)).await.directory(), &tree);
+    assert_is(&receiver.pull(source.offer(1, &tree)).await, &tree);
 }
 
 async fn is_at_end(stream: &mut tokio::net::TcpStream) -> bool {
@@ -271,12 +265,12 @@ async fn an_invalid_offer_does_not_end_a_pull() {
     let source = Node::start(1).await;
     let receiver = Node::start(2).await;
     let offer = source.offer(1, &files(&[("file", MIB)]));
-    let mut foreign = offer.clone();
+    let mut foreign = SnapshotOffer::from(offer.clone());
     foreign.reference.id = Digest([1; 32]);
     foreign.reference.cluster.0[0] ^= 1;
     let (_, refused) = tokio::join!(biased; receiver.pull(offer), async {
         tokio::task::yield_now().await;
-        receiver.transfers.pull(foreign).await
+        receiver.transfers.pull(foreign.try_into().unwrap()).await
     });
     assert!(matches!(refused, Err(PullError::Failed { kind: FailureKind::InvalidOffer, .. })));
 }

@@ -4,14 +4,17 @@
 
 #[cfg(feature = "object-store")]
 mod buckets;
+mod deltas;
+mod disk;
 mod hostile;
 mod hostile_receivers;
-#[cfg(feature = "openraft")]
+#[cfg(feature = "openraft-0-10")]
 mod openraft;
 #[cfg(feature = "testing-quic")]
 mod quic;
 #[cfg(feature = "raft-rs")]
 mod raft_rs;
+mod stores;
 mod transfers;
 
 use std::collections::BTreeMap;
@@ -20,11 +23,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ratoon_snapshot::store::list_files;
 use ratoon_snapshot::testing::tcp::TcpProxy;
-use ratoon_snapshot::transport::Connector;
 use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
-use ratoon_snapshot::{Config, NodeId, Snapshot, SnapshotInfo, SnapshotOffer, Transfers};
+use ratoon_snapshot::{Config, Offer, Snapshot, SnapshotInfo, Transfers};
+use ratoon_snapshot_io::store::list_files;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -62,8 +64,22 @@ fn assert_has(directory: &Path, expected: &Files) {
     }
 }
 
+#[track_caller]
+fn assert_is(snapshot: &Snapshot, expected: &Files) {
+    assert!(snapshot.manifest().parts.iter().map(|part| &part.name).eq(expected.keys()));
+    for (name, content) in expected {
+        let mut read = Vec::new();
+        std::io::copy(&mut snapshot.open(name).unwrap(), &mut read).unwrap();
+        assert!(read == *content, "{name} differs");
+    }
+}
+
+fn stall_reason(transfers: &Transfers) -> String {
+    transfers.status().and_then(|status| status.stall_reason).unwrap_or_default()
+}
+
 fn save(transfers: &Transfers, index: u64, files: &Files) -> Snapshot {
-    let info = SnapshotInfo { index, term: 1, metadata: "about it".into() };
+    let info = SnapshotInfo::new(index, 1).with_metadata("about it");
     transfers.save_with(info, |directory| write_files(directory, files)).unwrap()
 }
 
@@ -80,18 +96,6 @@ async fn until_staged(transfers: &Transfers, bytes: usize) {
     until(|| transfers.status().is_some_and(|status| status.done_bytes >= bytes as u64)).await;
 }
 
-/// Waits until an earlier handle has released the directory.
-async fn start<C: Connector>(config: &Config, connector: impl Fn() -> C) -> Transfers {
-    loop {
-        match Transfers::start(config.clone(), connector()) {
-            Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-                sleep(Duration::from_millis(5)).await;
-            }
-            started => return started.unwrap(),
-        }
-    }
-}
-
 /// A node that others reach over TCP through a link.
 struct Node {
     transfers: Transfers,
@@ -102,32 +106,32 @@ struct Node {
 }
 
 impl Node {
-    async fn start(id: NodeId) -> Node {
+    async fn start(id: u64) -> Node {
         Node::with(id, |_| {}).await
     }
 
-    async fn with(id: NodeId, configure: impl FnOnce(&mut Config)) -> Node {
+    async fn with(id: u64, configure: impl FnOnce(&mut Config)) -> Node {
         let root = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let targets = [listener.local_addr().unwrap().to_string()];
         let link = TcpProxy::open(&targets, Duration::ZERO).await.unwrap();
         let mut config = Config::new(id, &link.endpoints[0], root.path().join("snapshots"));
         configure(&mut config);
-        let transfers = start(&config, tcp).await;
+        let transfers = Transfers::start(config.clone(), tcp()).await.unwrap();
         let serving = AbortOnDropHandle::new(tokio::spawn(serve_tcp(listener, transfers.clone())));
         Node { transfers, config, link, _serving: serving, root }
     }
 
-    fn offer(&self, index: u64, files: &Files) -> SnapshotOffer {
+    fn offer(&self, index: u64, files: &Files) -> Offer {
         let offer = self.transfers.offer(&save(&self.transfers, index, files), 2).unwrap();
-        SnapshotOffer::decode(&offer.encode().unwrap()).unwrap()
+        Offer::decode(&offer.encode()).unwrap()
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.root.path().join(name)
     }
 
-    async fn pull(&self, offer: SnapshotOffer) -> Snapshot {
+    async fn pull(&self, offer: Offer) -> Snapshot {
         timeout(PATIENCE, self.transfers.pull(offer)).await.unwrap().unwrap()
     }
 }

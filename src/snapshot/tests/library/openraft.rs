@@ -23,8 +23,9 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use openraft::{BasicNode, EntryPayload, SnapshotPolicy};
+use ratoon_snapshot::openraft::v0_10 as snapshots;
 use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
-use ratoon_snapshot::{ClusterId, Config, Snapshot, SnapshotId, Transfers, openraft as snapshots};
+use ratoon_snapshot::{ClusterId, Config, Snapshot, SnapshotId, Transfers};
 use tokio::time::{sleep, timeout};
 
 /// The pin of a receiver that takes no data ends after ten minutes. So the log must stay short.
@@ -74,7 +75,7 @@ async fn a_snapshot_that_has_lost_a_file_is_replaced() {
     let cluster = Cluster::default();
     let leader = cluster.leader_with_a_purged_log().await;
     for snapshot in leader.transfers.snapshots() {
-        std::fs::remove_file(snapshot.directory().join("state")).unwrap();
+        std::fs::remove_file(snapshot.directory().unwrap().join("state")).unwrap();
     }
     cluster.join(&leader).await;
 }
@@ -145,7 +146,7 @@ impl Cluster {
         let mut config =
             Config::new(id, listener.local_addr().unwrap().to_string(), directory.path());
         change(&mut config);
-        let transfers = Transfers::start(config, tcp()).unwrap();
+        let transfers = Transfers::start(config, tcp()).await.unwrap();
         tokio::spawn(serve_tcp(listener, transfers.clone()));
         let config = openraft::Config {
             heartbeat_interval: 2_000,
@@ -329,7 +330,7 @@ impl RaftNetworkV2<Types> for Network {
             );
             reply.await.map_err(unreachable)?.map_err(unreachable)
         };
-        snapshots::send(&self.transfers, self.target, vote, snapshot, cancel, rpc).await
+        snapshots::send(&self.transfers, &self.target, vote, snapshot, cancel, rpc).await
     }
 
     async fn append_entries(

@@ -8,14 +8,14 @@ use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::limits::CHUNK_BYTES_MIN;
 use ratoon_model::manifest;
 use ratoon_model::types::{ConfState, UnixTime};
-use ratoon_snapshot::manifest::{Manifest, Part, encode_manifest};
-use ratoon_snapshot::proto::receiver::{Finding, RecordedPart};
-use ratoon_snapshot::proto::record::{encode_last_status, encode_pull_record};
-use ratoon_snapshot::proto::{ChunkSet, IncompletePart, PartialChunk, PullCounters, PullRecord};
-use ratoon_snapshot::store::digest_file::{CachedSums, encode_digest_cache};
-use ratoon_snapshot::store::{DigestCache, Staging, StagingOptions};
-use ratoon_snapshot::{
-    ClusterId, Digest, SnapshotReference, SnapshotSource, TransferState, TransferStatus,
+use ratoon_snapshot_io::store::{DigestCache, Staging, StagingOptions};
+use ratoon_snapshot_proto::digest_file::{CachedSums, encode_digest_cache};
+use ratoon_snapshot_proto::manifest::{Manifest, Part, encode_manifest};
+use ratoon_snapshot_proto::receiver::{Finding, RecordedPart};
+use ratoon_snapshot_proto::record::{encode_last_status, encode_pull_record};
+use ratoon_snapshot_proto::{
+    ChunkSet, ClusterId, Digest, IncompletePart, PartialChunk, PullCounters, PullRecord,
+    SnapshotReference, SnapshotSource, TransferState, TransferStatus,
 };
 use slog::{Discard, Logger, o};
 
@@ -28,6 +28,7 @@ fn manifest() -> Manifest {
         bytes: CONTENT.len() as u64,
         digest: Digest::of(CONTENT),
         chunk_crc32c: vec![crc32c::crc32c(CONTENT)],
+        mode: 0,
     };
     Manifest {
         cluster: CLUSTER,
@@ -137,7 +138,7 @@ fn files_of_the_staging_area() {
                     partial: found.record.partial,
                 };
                 // Nine bytes exist: whatever the record says, they are not a whole chunk.
-                match staged.inspect(0, &recorded, &[]).unwrap() {
+                match staged.inspect(0, 4096, &recorded, &[]).unwrap() {
                     Finding::Staged { chunks, prefixes, .. } => {
                         assert_eq!((chunks.len(), chunks.count()), (1, 0));
                         assert!(prefixes.iter().all(|it| it.bytes < CONTENT.len() as u32));
@@ -149,11 +150,10 @@ fn files_of_the_staging_area() {
         // A manifest is valid only if its digest is the name of its directory.
         fs::write(directory.join("record"), b"").unwrap();
         fs::write(directory.join("manifest"), input).unwrap();
-        let parts = staging.parts_of_others(Digest([0; 32]));
-        assert!(parts.is_empty() || *input == *encoded);
+        assert!(staging.durable_manifest(id).is_err() || *input == *encoded);
         fs::write(directory.join("manifest"), &encoded).unwrap();
         let is_other = *input == *encoded
-            || ratoon_snapshot::store::digest_file::decode_digest_cache(input).is_ok();
+            || ratoon_snapshot_proto::digest_file::decode_digest_cache(input).is_ok();
         verdict.or(if is_other { Verdict::Accepted } else { Verdict::Refused })
     });
 }
