@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use ratoon_snapshot_io::Logger;
 use ratoon_snapshot_io::runtime::{SenderHandle, Session};
@@ -12,7 +13,7 @@ use ratoon_snapshot_io::transport::framing::{
     read_array, read_frame_up_to, truncated, write_frame,
 };
 use ratoon_snapshot_proto::limits::REQUEST_BYTES_MAX;
-use ratoon_snapshot_proto::{PullResponse, RefusalReason, wire};
+use ratoon_snapshot_proto::{PullRequest, PullResponse, RefusalReason, wire};
 use tokio::select;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -21,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 use super::tickets::{GREETING_BYTES, Greeting};
 use super::{Group, Transfers};
 use crate::config::hash;
-use crate::transport::{Connection, Connector, Stream};
-use crate::{ClusterId, Config, Limiter};
+use crate::transport::{Connection, Connector, SendStream, Stream};
+use crate::{ClusterId, Config, Limiter, SnapshotId};
 
 /// The connections that have shown no ticket yet. A further one replaces the oldest. Those with a ticket
 /// need no limit, because each receiver has only one.
@@ -42,9 +43,11 @@ pub(super) struct Host {
 }
 
 /// A receiver that has shown its ticket.
+#[derive(Clone)]
 struct Admitted {
     identity: (ClusterId, u64),
     session: Session,
+    groups: Arc<Groups>,
     /// Cancelled when its group stops.
     stopping: CancellationToken,
 }
@@ -53,11 +56,7 @@ impl Host {
     pub fn start(config: &Config, connector: Arc<dyn Connector>) -> Host {
         let groups = Arc::<Groups>::default();
         let known = groups.clone();
-        let find = move |id| {
-            let all: Vec<_> = known.lock().values().filter_map(Weak::upgrade).collect();
-            let group = all.into_iter().find(|group| group.snapshots.metadata(id).is_some())?;
-            Some(group.snapshots.catalog().clone())
-        };
+        let find = move |id| Some(owner(&known, id)?.snapshots.catalog().clone());
         Host {
             connector,
             groups,
@@ -79,17 +78,21 @@ impl Host {
         }
     }
 
-    /// Waits for the first stream with a valid ticket, and refuses those before it.
-    async fn admit(&self, connection: &Arc<dyn Connection>) -> io::Result<(Admitted, Stream)> {
+    /// Serves the first request with a valid ticket, and refuses those before it.
+    async fn admit(&self, connection: &Arc<dyn Connection>) -> io::Result<Admitted> {
         loop {
             let (mut send, mut receive) = connection.accept().await?;
             let greeting =
                 read_array::<GREETING_BYTES>(&mut *receive).await?.ok_or_else(truncated)?;
             let refusal = match Greeting::decode(&greeting).map(|it| self.check(&it, connection)) {
                 Ok(Some(admitted)) => {
+                    // Only a request closes the receiver's other connection, so until then this one
+                    // counts as that of a stranger.
+                    let request = read_frame_up_to(&mut *receive, REQUEST_BYTES_MAX).await?;
+                    admitted.serve(send, request).await;
                     let own = Arc::downgrade(connection);
                     self.strangers.lock().retain(|stranger| !stranger.ptr_eq(&own));
-                    return Ok((admitted, (send, receive)));
+                    return Ok(admitted);
                 }
                 Ok(None) => PullResponse::Refused {
                     reason: RefusalReason::UnknownSnapshot,
@@ -117,8 +120,31 @@ impl Host {
                 group.note_data(id, node);
             }
         });
-        Some(Admitted { identity: (cluster, node), session, stopping: group.stopping.clone() })
+        let (groups, stopping) = (self.groups.clone(), group.stopping.clone());
+        Some(Admitted { identity: (cluster, node), session, groups, stopping })
     }
+}
+
+impl Admitted {
+    async fn serve(&self, send: Box<dyn SendStream>, frame: Bytes) {
+        // The sender finds the snapshots of all groups, but a ticket is for one. Those of the others are
+        // refused like an id that nobody has.
+        let request = wire::decode_pull_request(&frame).map(|request| {
+            match owner(&self.groups, request.snapshot()) {
+                Some(group) if group.config.cluster != self.identity.0 => {
+                    PullRequest::Manifest { snapshot: SnapshotId([0; 32]) }
+                }
+                _ => request,
+            }
+        });
+        self.session.serve(send, request).await;
+    }
+}
+
+/// The group whose store has this snapshot.
+fn owner(groups: &Groups, id: SnapshotId) -> Option<Arc<Group>> {
+    let all: Vec<_> = groups.lock().values().filter_map(Weak::upgrade).collect();
+    all.into_iter().find(|group| group.snapshots.metadata(id).is_some())
 }
 
 impl Transfers {
@@ -131,45 +157,39 @@ impl Transfers {
         let host = &self.0.host;
         let patience = self.0.config.stall_timeout;
         host.note_stranger(&connection.0);
-        let Ok(Ok((admitted, first))) = timeout(patience, host.admit(&connection.0)).await else {
+        let Ok(Ok(admitted)) = timeout(patience, host.admit(&connection.0)).await else {
             return;
         };
 
-        let Admitted { identity, session, stopping } = admitted;
         let mut streams = JoinSet::new();
-        streams.spawn(serve_stream(session.clone(), None, first, patience));
         loop {
             let stream = select! {
                 biased;
-                () = stopping.cancelled() => return,
+                () = admitted.stopping.cancelled() => return,
                 stream = connection.0.accept() => stream,
             };
             let Ok(stream) = stream else { return };
             while streams.try_join_next().is_some() {}
-            streams.spawn(serve_stream(session.clone(), Some(identity), stream, patience));
+            streams.spawn(serve_stream(admitted.clone(), stream, patience));
         }
     }
 }
 
-/// Serves the request on one stream, after the greeting of this identity if that is still to be read. An
-/// error drops the stream, which the receiver notices.
+/// Serves the request on a further stream. An error drops the stream, which the receiver notices.
 async fn serve_stream(
-    session: Session,
-    greeting_of: Option<(ClusterId, u64)>,
+    admitted: Admitted,
     (send, mut receive): Stream,
     patience: Duration,
 ) -> io::Result<()> {
     let reading = async {
-        if let Some(identity) = greeting_of {
-            let greeting = read_array(&mut *receive).await?.ok_or_else(truncated)?;
-            if !Greeting::decode(&greeting).is_ok_and(|it| (it.cluster, it.node) == identity) {
-                return Err(io::ErrorKind::PermissionDenied.into());
-            }
+        let greeting = read_array(&mut *receive).await?.ok_or_else(truncated)?;
+        if !Greeting::decode(&greeting).is_ok_and(|it| (it.cluster, it.node) == admitted.identity) {
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
         read_frame_up_to(&mut *receive, REQUEST_BYTES_MAX).await
     };
     let frame = timeout(patience, reading).await??;
-    session.serve(send, wire::decode_pull_request(&frame)).await;
+    admitted.serve(send, frame).await;
     Ok(())
 }
 

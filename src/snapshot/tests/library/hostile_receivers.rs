@@ -165,3 +165,29 @@ async fn connections_without_a_ticket_replace_only_each_other() {
     timeout(Duration::from_secs(10), idle[0].connection.closed()).await.unwrap();
     assert_eq!(ask(&honest, &first_byte(&offer, 0)).await, data);
 }
+
+#[tokio::test]
+async fn a_ticket_does_not_open_the_snapshots_of_another_group() {
+    let source = Node::start(1).await;
+    let own = source.offer(1, &files(&[("file", 10)]));
+    let mut config = Config::new(1, "unused", source.path("other"));
+    config.cluster = ratoon_snapshot::ClusterId([1; 16]);
+    let other = source.transfers.start_group(config).await.unwrap();
+    let foreign = save(&other, 1, &files(&[("secret", 10)])).id();
+
+    let peer = connect(2, &own).await;
+    let unknown = ratoon_snapshot_proto::Digest([7; 32]);
+    let refusal = ask(&peer, &PullRequest::Manifest { snapshot: unknown }).await;
+    let ranges = vec![ByteRange { part: 0, offset: 0, bytes: 10 }];
+    assert_eq!(ask(&peer, &PullRequest::Manifest { snapshot: foreign }).await, refusal);
+    assert_eq!(ask(&peer, &PullRequest::Ranges { snapshot: foreign, ranges }).await, refusal);
+}
+
+#[tokio::test]
+async fn a_ticket_without_a_request_keeps_no_connection() {
+    let source = Node::with(1, |config| config.stall_timeout = Duration::from_millis(300)).await;
+    let peer = connect(2, &source.offer(1, &files(&[("file", 10)]))).await;
+    let (mut send, _receive) = peer.connection.open().await.unwrap();
+    send.write(peer.greeting.clone().into()).await.unwrap();
+    timeout(Duration::from_secs(10), peer.connection.closed()).await.unwrap();
+}
