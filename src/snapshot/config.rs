@@ -24,7 +24,8 @@ pub enum TransferMode {
     /// The receiver pulls it. An offer is under 4 KiB.
     #[default]
     Streaming,
-    /// A small snapshot travels inside its first offer. Larger snapshots are still pulled.
+    /// A small snapshot travels inside its first offer. Larger snapshots, and those in a bucket,
+    /// are still pulled.
     Embedded {
         /// The most bytes of files to embed. More than 4 MiB are never embedded.
         bytes_max: u64,

@@ -170,8 +170,10 @@ impl Transfers {
             .map_err(|error| StoreError::io("making an offer", io::Error::other(error)))?;
 
         // Copies in repeated offers would pile up on a slow link. What cannot be embedded is pulled.
+        // A read from a remote store would wait for the runtime, perhaps on its only thread.
         if let TransferMode::Embedded { bytes_max } = config.mode
             && is_first
+            && snapshots.store().source().is_none()
             && offer.total_bytes() <= bytes_max
         {
             offer.inner.embedded = snapshots.embed(id).ok();

@@ -93,3 +93,23 @@ async fn a_slow_bucket_does_not_count_as_stalled() {
     let receiver = Transfers::start(config, bucket.clone()).await.unwrap();
     receiver.pull(bucket.offer(snapshot.id()).await.unwrap()).await.unwrap();
 }
+
+/// The adapters make offers on threads of the runtime, on which the requests to a bucket run, too.
+#[test]
+fn an_offer_does_not_wait_for_the_bucket() {
+    let (sender, offered) = std::sync::mpsc::channel();
+    let offering = async move {
+        let store = ObjectSnapshotStore::new(Arc::new(InMemory::new()), "node".into());
+        let node = Node::with(1, |config| {
+            config.store = Some(Arc::new(store));
+            config.mode = ratoon_snapshot::TransferMode::Embedded { bytes_max: 100 };
+        })
+        .await;
+        let transfers = node.transfers.clone();
+        let saving = tokio::task::spawn_blocking(move || save(&transfers, 1, &files(&[("a", 9)])));
+        sender.send(node.transfers.offer(&saving.await.unwrap(), 2)).unwrap();
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    std::thread::spawn(move || runtime.block_on(offering));
+    offered.recv_timeout(Duration::from_secs(20)).unwrap().unwrap();
+}
