@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use ratoon_snapshot_proto::limits::EMBEDDED_BYTES_MAX;
+use ratoon_snapshot_proto::manifest::ManifestError;
 use ratoon_snapshot_proto::{EmbeddedSnapshot, Index, Instant, NodeId, SnapshotId, Term, UnixTime};
 
 use super::pins::Pins;
@@ -78,7 +79,7 @@ struct Entry {
 
 impl Catalog {
     /// Reads the manifests of a store, and removes what interrupted saves have left there. A snapshot
-    /// with a corrupt manifest is quarantined.
+    /// with a corrupt manifest is quarantined, and one of a newer version is an error.
     pub fn open(
         store: Arc<dyn SnapshotStore>,
         policy: PinPolicy,
@@ -98,6 +99,10 @@ impl Catalog {
         for id in ids {
             match catalog.store.metadata(id) {
                 Ok(stored) => catalog.inner.lock().insert(stored),
+                // It is intact, and a quarantine may delete it.
+                Err(error @ StoreError::Manifest(ManifestError::Format { .. })) => {
+                    return Err(error);
+                }
                 Err(error @ StoreError::Manifest(_)) => {
                     catalog.quarantine(id, &error.to_string())?
                 }

@@ -113,3 +113,19 @@ fn an_offer_does_not_wait_for_the_bucket() {
     std::thread::spawn(move || runtime.block_on(offering));
     offered.recv_timeout(Duration::from_secs(20)).unwrap().unwrap();
 }
+
+/// A bucket cannot set a snapshot aside, so a quarantine after a downgrade would delete it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_a_newer_version_is_not_deleted() {
+    let objects = Arc::new(InMemory::new());
+    let format_2 = b"\x08\x02";
+    let path = format!("node/manifests/{}", ratoon_snapshot_proto::Digest::of(format_2)).into();
+    objects.put(&path, format_2.to_vec().into()).await.unwrap();
+
+    let root = tempfile::tempdir().unwrap();
+    let mut config = Config::new(1, "unused", root.path());
+    config.store = Some(Arc::new(ObjectSnapshotStore::new(objects.clone(), "node".into())));
+    let started = Transfers::start(config, tcp()).await;
+    objects.head(&path).await.unwrap();
+    assert!(started.unwrap_err().to_string().contains("format 2"));
+}
