@@ -1,5 +1,6 @@
 //! [`SnapshotManager`]: brings snapshots from the local disk into a store, and back.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::ops::Deref;
@@ -198,7 +199,15 @@ impl SnapshotManager {
         let manifest = snapshot.manifest();
         let device = |directory: &Path| directory.metadata().ok().map(|metadata| metadata.dev());
         let can_link = snapshot.directory().and_then(device) == device(target);
-        let is_linked = |name: &str| can_link && may_link(name);
+        // All links of a file have one mode, and another of them may be in the live state.
+        let would_change_others = |part: &&Part| {
+            let stored = snapshot.directory().and_then(|it| it.join(&part.name).metadata().ok());
+            let modes = stored.filter(|file| file.nlink() > 1).zip(mode_of(part));
+            modes.is_some_and(|(file, mode)| file.mode() & 0o777 != mode)
+        };
+        let copied = manifest.parts.iter().filter(would_change_others);
+        let copied: BTreeSet<&str> = copied.map(|part| part.name.as_str()).collect();
+        let is_linked = |name: &str| can_link && may_link(name) && !copied.contains(name);
         let needed = manifest.disk_bytes(|part| !is_linked(&part.name));
         self.staging.options().free_space(target, needed)?;
 
@@ -207,15 +216,21 @@ impl SnapshotManager {
             None => download(snapshot, target)?,
         }
 
-        for Part { name, mode, .. } in manifest.parts.iter().filter(|part| part.mode != 0) {
-            let file = File::open(target.join(name))?;
-            if file.metadata()?.mode() & 0o777 != *mode {
-                file.set_permissions(Permissions::from_mode(*mode))?;
+        for part in &manifest.parts {
+            let Some(mode) = mode_of(part) else { continue };
+            let file = File::open(target.join(&part.name))?;
+            if file.metadata()?.mode() & 0o777 != mode {
+                file.set_permissions(Permissions::from_mode(mode))?;
                 file.sync_all()?;
             }
         }
         Ok(())
     }
+}
+
+/// The mode of a restored file. Its owner can always read it, because the store may share it.
+fn mode_of(part: &Part) -> Option<u32> {
+    (part.mode != 0).then_some(part.mode | 0o400)
 }
 
 fn download(snapshot: &Snapshot, target: &Path) -> io::Result<()> {

@@ -4,6 +4,7 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::process::Command;
+use std::sync::Arc;
 
 use ratoon_snapshot::RestoreMode;
 
@@ -147,4 +148,30 @@ async fn snapshots_that_the_log_does_not_continue_are_removed() {
     node.transfers.note_log(15, 30);
     save(&node.transfers, 30, &files(&[]));
     assert_eq!(Vec::from_iter(node.transfers.snapshots().iter().map(Snapshot::index)), [30, 20]);
+}
+
+#[tokio::test]
+async fn the_modes_of_a_source_neither_open_a_live_file_nor_lock_out_the_owner() {
+    let root = tempfile::tempdir().unwrap();
+    let live = root.path().join("live");
+    let receiver = Node::with(2, |config| {
+        config.reuse_from = Some(live.clone());
+        config.is_immutable = Arc::new(|_| true);
+    })
+    .await;
+    write_files(&live, &files(&[("shared", 10)])).unwrap();
+    fs::set_permissions(live.join("shared"), Permissions::from_mode(0o600)).unwrap();
+
+    let (_liar, offer) = forge(&files(&[("new", 10), ("shared", 10)]), |manifest| {
+        (manifest.parts[0].mode, manifest.parts[1].mode) = (0o200, 0o666);
+    })
+    .await;
+    let pulled = receiver.pull(offer).await;
+    receiver.transfers.restore(&pulled, receiver.path("state")).unwrap();
+    let paths = [
+        live.join("shared"),
+        receiver.path("state/shared"),
+        pulled.directory().unwrap().join("new"),
+    ];
+    assert_eq!(paths.map(|path| path.metadata().unwrap().mode() & 0o777), [0o600, 0o666, 0o600]);
 }

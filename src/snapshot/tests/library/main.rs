@@ -23,10 +23,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ratoon_snapshot::store::{MemorySnapshotStore, StoredManifest};
 use ratoon_snapshot::testing::tcp::TcpProxy;
 use ratoon_snapshot::transport::byte_stream::{serve_tcp, tcp};
 use ratoon_snapshot::{Config, Offer, Snapshot, SnapshotInfo, Transfers};
 use ratoon_snapshot_io::store::list_files;
+use ratoon_snapshot_proto::manifest::Manifest;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
@@ -81,6 +83,19 @@ fn stall_reason(transfers: &Transfers) -> String {
 fn save(transfers: &Transfers, index: u64, files: &Files) -> Snapshot {
     let info = SnapshotInfo::new(index, 1).with_metadata("about it");
     transfers.save_with(info, |directory| write_files(directory, files)).unwrap()
+}
+
+/// A source that offers these files with a manifest that it has changed.
+async fn forge(files: &Files, change: impl FnOnce(&mut Manifest)) -> (Node, Offer) {
+    let mut manifest = save(&Node::start(1).await.transfers, 9, files).manifest().clone();
+    change(&mut manifest);
+    let store = MemorySnapshotStore::default();
+    let parts = files.values().map(|content| content.clone().into()).collect();
+    store.insert(&StoredManifest::encode(manifest).unwrap(), parts).unwrap();
+
+    let liar = Node::with(1, |config| config.store = Some(std::sync::Arc::new(store))).await;
+    let offer = liar.transfers.offer(&liar.transfers.snapshots()[0], 2).unwrap();
+    (liar, offer)
 }
 
 async fn until(is_true: impl Fn() -> bool) {
