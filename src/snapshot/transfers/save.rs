@@ -198,9 +198,37 @@ impl Transfers {
 
         if is_move && snapshot.directory().is_some() {
             // The state machine must not change files that the store still has.
-            snapshots.remove(snapshot.id()).inspect_err(|_| snapshots.remove_building(target))?;
+            let mut moved = linked.iter().filter(|name| !(config.is_immutable)(name));
+            let removed = snapshots.remove(snapshot.id()).and_then(|()| {
+                let unshared = moved.try_for_each(|name| self.unshare(&target.join(name)));
+                unshared.map_err(|cause| StoreError::io("copying a shared file", cause))
+            });
+            removed.inspect_err(|_| snapshots.remove_building(target))?;
         }
         Ok(())
+    }
+
+    /// Replaces a moved file by a copy if a pull has linked it before it left the store.
+    fn unshare(&self, file: &Path) -> io::Result<()> {
+        let metadata = file.metadata()?;
+        if metadata.nlink() == 1 {
+            return Ok(());
+        }
+
+        let snapshots = &self.0.snapshots;
+        snapshots.check_space(metadata.blocks() * 512)?;
+        let directory = snapshots.building_directory()?;
+        let own = directory.join("copy");
+        let replace = || {
+            fs::create_dir(&directory)?;
+            copy(file, &own)?;
+            File::open(&own)?.sync_all()?;
+            fs::rename(&own, file)?;
+            File::open(file.with_file_name("."))?.sync_all()
+        };
+        let replaced = replace();
+        snapshots.remove_building(&directory);
+        replaced
     }
 
     /// Fails after a shutdown, which otherwise waits until the result is dropped.

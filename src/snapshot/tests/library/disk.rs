@@ -4,7 +4,7 @@ use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use ratoon_snapshot::RestoreMode;
 
@@ -174,4 +174,32 @@ async fn the_modes_of_a_source_neither_open_a_live_file_nor_lock_out_the_owner()
         pulled.directory().unwrap().join("new"),
     ];
     assert_eq!(paths.map(|path| path.metadata().unwrap().mode() & 0o777), [0o600, 0o666, 0o600]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_a_pull_links_during_a_move_is_not_shared_with_the_state() {
+    let source = Node::start(1).await;
+    let meanwhile = Arc::new(Mutex::new(None::<Box<dyn FnOnce() + Send>>));
+    let hook = meanwhile.clone();
+    let receiver = Node::with(2, |config| {
+        config.restore = RestoreMode::Move;
+        config.is_immutable = Arc::new(move |name| {
+            let work = hook.lock().unwrap().take_if(|_| name == "b");
+            work.into_iter().for_each(|work| work());
+            false
+        });
+    })
+    .await;
+    let tree = files(&[("a", 1_000), ("b", 10)]);
+    let first = receiver.pull(source.offer(1, &tree)).await;
+
+    let (transfers, offer) = (receiver.transfers.clone(), source.offer(2, &tree));
+    let pull = move || drop(tokio::runtime::Handle::current().block_on(transfers.pull(offer)));
+    *meanwhile.lock().unwrap() = Some(Box::new(pull));
+    tokio::task::block_in_place(|| receiver.transfers.restore(&first, receiver.path("state")))
+        .unwrap();
+
+    assert_has(&receiver.path("state"), &tree);
+    fs::write(receiver.path("state/a"), "changed").unwrap();
+    assert_is(&receiver.transfers.snapshots()[0], &tree);
 }
