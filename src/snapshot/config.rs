@@ -71,6 +71,9 @@ pub struct Config {
     pub is_immutable: Arc<dyn Fn(&str) -> bool + Send + Sync>,
     /// The directory of the live state. What a file there has in common with the file of the same name
     /// in a snapshot is not pulled. It may change at any time.
+    ///
+    /// A hostile leader can find out what these files contain, so keep nothing here that is not the
+    /// state of this group. Only [`directory`](Self::directory) is left out.
     pub reuse_from: Option<PathBuf>,
     /// Limits what this node sends. Default: no limit.
     pub sending: Limiter,

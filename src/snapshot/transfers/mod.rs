@@ -342,7 +342,12 @@ impl LocalState for LiveState {
             return None;
         }
 
+        // A source learns which of its guesses match, so it could read the secret byte after byte.
         let path = directory.join(&part.name);
+        if path.canonicalize().ok()?.starts_with(self.0.directory.canonicalize().ok()?) {
+            return None;
+        }
+
         if (self.0.is_immutable)(&part.name) {
             Some(PartSource::File(path))
         } else {

@@ -274,3 +274,15 @@ async fn an_invalid_offer_does_not_end_a_pull() {
     });
     assert!(matches!(refused, Err(PullError::Failed { kind: FailureKind::InvalidOffer, .. })));
 }
+
+/// What a receiver does not ask for tells the source that it has guessed right, byte after byte.
+#[tokio::test]
+async fn a_manifest_cannot_guess_the_secret_of_its_receiver() {
+    let source = Node::start(1).await;
+    let receiver =
+        Node::with(2, |config| config.reuse_from = config.directory.parent().map(Path::to_owned))
+            .await;
+    let guess = fs::read(receiver.path("snapshots/secret")).unwrap()[..1].to_vec();
+    receiver.pull(source.offer(1, &Files::from([("snapshots/secret".to_owned(), guess)]))).await;
+    assert_eq!(receiver.transfers.status().unwrap().reused_bytes, 0);
+}
