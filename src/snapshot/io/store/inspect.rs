@@ -60,7 +60,7 @@ impl StagedPull {
         let sums = sum_file(&file, self.manifest.chunk_bytes)?;
         file.sync_all()?;
         failpoints::fail(at!("staging.candidate.checked"))?;
-        Ok(sums.digest == known.digest)
+        Ok(sums.digest == known.digest && sums.chunk_crc32c == known.chunk_crc32c)
     }
 }
 

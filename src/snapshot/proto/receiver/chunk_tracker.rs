@@ -405,7 +405,9 @@ impl ChunkTracker {
     /// often the check of this part has failed.
     pub(super) fn handle_checked(&mut self, part: u32, check: &PartCheck) -> u8 {
         assert_eq!(self.parts[part as usize].stage, Stage::Verifying);
-        if check.digest == self.manifest.parts[part as usize].digest {
+        // A manifest may lie about the CRCs of a part that a search has found. No reader would accept it.
+        if check.digest == self.manifest.parts[part as usize].digest && check.bad_chunks.is_empty()
+        {
             self.parts[part as usize].stage = Stage::Verified;
             self.verified += 1;
             // The next pull record must list the part as verified.

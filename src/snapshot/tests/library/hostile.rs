@@ -286,3 +286,13 @@ async fn a_manifest_cannot_guess_the_secret_of_its_receiver() {
     receiver.pull(source.offer(1, &Files::from([("snapshots/secret".to_owned(), guess)]))).await;
     assert_eq!(receiver.transfers.status().unwrap().reused_bytes, 0);
 }
+
+/// Such a snapshot would pass every verification, but could be neither read nor served.
+#[tokio::test]
+async fn a_wrong_crc_is_refused_even_if_the_file_is_here_already() {
+    let tree = files(&[("file", 2 * MIB)]);
+    let receiver = Node::start(2).await;
+    save(&receiver.transfers, 1, &tree);
+    let (_liar, offer) = forge(&tree, |manifest| manifest.parts[0].chunk_crc32c[1] ^= 1).await;
+    timeout(PATIENCE, receiver.transfers.pull(offer)).await.unwrap().unwrap_err();
+}
