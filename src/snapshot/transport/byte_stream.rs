@@ -36,9 +36,10 @@ use futures::io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use ratoon_snapshot_proto::limits::{KIB, MIB};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt};
+use tokio_util::io::InspectReader;
 use yamux::Mode;
 
 use super::{Connection, Connector, RecvStream, SendStream, SnapshotSource, Stream};
@@ -49,6 +50,8 @@ const STREAMS_MAX: usize = 64;
 /// whose path needs more.
 const WINDOW_BYTES: usize = 48 * MIB;
 const FRAME_BYTES: usize = 64 * KIB;
+/// How long a read waits for a whole frame before it reports that bytes are arriving.
+const FRAME_WAIT: Duration = Duration::from_millis(50);
 /// The pause after an error of the listener, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -81,7 +84,7 @@ where
 {
     async fn connect(&self, source: &SnapshotSource) -> io::Result<Arc<dyn Connection>> {
         let stream = (self.0)(source.clone()).await?;
-        Ok(Arc::new(StreamConnection::start(Box::new(stream), Mode::Client)))
+        Ok(Arc::new(StreamConnection::start(stream, Mode::Client)))
     }
 }
 
@@ -120,7 +123,7 @@ pub async fn serve_tcp(listener: TcpListener, transfers: Transfers) {
 pub fn accept<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
 ) -> impl Connection + use<S> {
-    StreamConnection::start(Box::new(stream), Mode::Server)
+    StreamConnection::start(stream, Mode::Server)
 }
 
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -131,12 +134,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 struct StreamConnection {
     openers: mpsc::Sender<oneshot::Sender<yamux::Stream>>,
     inbound: Mutex<mpsc::Receiver<yamux::Stream>>,
+    /// Notified whenever bytes arrive. yamux hands out only whole frames, and on a slow link one
+    /// frame can take longer than the stall timeout.
+    arrivals: Arc<Notify>,
     /// Why the connection was closed.
     ended: watch::Sender<Option<String>>,
 }
 
 impl StreamConnection {
-    fn start(stream: Box<dyn ByteStream>, mode: Mode) -> StreamConnection {
+    fn start(stream: impl ByteStream + 'static, mode: Mode) -> StreamConnection {
+        let arrivals = Arc::new(Notify::new());
+        let readers = arrivals.clone();
+        let stream: Box<dyn ByteStream> =
+            Box::new(InspectReader::new(stream, move |_| readers.notify_waiters()));
+
         let mut config = yamux::Config::default();
         config
             .set_max_num_streams(STREAMS_MAX)
@@ -148,7 +159,13 @@ impl StreamConnection {
         let connection = yamux::Connection::new(stream.compat(), config, mode);
         let driver = Driver { connection, waiting, opener: None, accepted };
         tokio::spawn(driver.run(ended.clone()));
-        StreamConnection { openers, inbound: Mutex::new(inbound), ended }
+        StreamConnection { openers, inbound: Mutex::new(inbound), arrivals, ended }
+    }
+
+    fn split(&self, stream: yamux::Stream, mode: Mode) -> Stream {
+        let (reader, writer) = stream.split();
+        let arrivals = self.arrivals.clone();
+        (Box::new(Writer { writer, mode }), Box::new(Reader { reader, arrivals }))
     }
 }
 
@@ -157,12 +174,12 @@ impl Connection for StreamConnection {
     async fn open(&self) -> io::Result<Stream> {
         let (opener, opened) = oneshot::channel();
         self.openers.send(opener).await.map_err(|_| io::ErrorKind::NotConnected)?;
-        Ok(split(opened.await.map_err(|_| io::ErrorKind::NotConnected)?, Mode::Client))
+        Ok(self.split(opened.await.map_err(|_| io::ErrorKind::NotConnected)?, Mode::Client))
     }
 
     async fn accept(&self) -> io::Result<Stream> {
         let stream = self.inbound.lock().await.recv().await;
-        Ok(split(stream.ok_or(io::ErrorKind::NotConnected)?, Mode::Server))
+        Ok(self.split(stream.ok_or(io::ErrorKind::NotConnected)?, Mode::Server))
     }
 
     fn close(&self, reason: &str) {
@@ -236,11 +253,6 @@ impl Driver {
     }
 }
 
-fn split(stream: yamux::Stream, mode: Mode) -> Stream {
-    let (reader, writer) = stream.split();
-    (Box::new(Writer { writer, mode }), Box::new(Reader(reader)))
-}
-
 struct Writer {
     writer: WriteHalf<yamux::Stream>,
     mode: Mode,
@@ -262,13 +274,25 @@ impl SendStream for Writer {
     }
 }
 
-struct Reader(ReadHalf<yamux::Stream>);
+struct Reader {
+    reader: ReadHalf<yamux::Stream>,
+    arrivals: Arc<Notify>,
+}
 
 #[async_trait]
 impl RecvStream for Reader {
     async fn read(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let mut buffer = vec![0; bytes_max.min(FRAME_BYTES)];
-        let length = self.0.read(&mut buffer).await?;
+        let arriving = async {
+            tokio::time::sleep(FRAME_WAIT).await;
+            self.arrivals.notified().await;
+        };
+        let length = tokio::select! {
+            biased;
+            length = self.reader.read(&mut buffer) => length?,
+            () = arriving => return Ok(Some(Bytes::new())),
+        };
+
         buffer.truncate(length);
         Ok((length > 0).then(|| buffer.into()))
     }

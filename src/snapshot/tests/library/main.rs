@@ -4,6 +4,7 @@
 
 #[cfg(feature = "object-store")]
 mod buckets;
+mod byte_stream;
 mod deltas;
 mod disk;
 mod hostile;
