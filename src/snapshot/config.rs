@@ -82,7 +82,7 @@ pub struct Config {
     /// How many snapshots are kept besides those in use, at least 1. Those that the log no longer
     /// continues are removed anyway. Default: 2.
     pub keep: usize,
-    /// How long a receiver that takes no data keeps its snapshot and the log. Default: 10 minutes.
+    /// How long a receiver that takes no new data keeps its snapshot and the log. Default: 10 minutes.
     pub idle_timeout: Duration,
     /// Disk space to leave free, bytes. Default: 256 MiB.
     pub reserve_bytes: u64,

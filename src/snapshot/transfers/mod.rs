@@ -25,6 +25,7 @@ use ratoon_snapshot_io::store::{
 use ratoon_snapshot_proto::Instant;
 use ratoon_snapshot_proto::manifest::{Manifest, Part};
 use ratoon_snapshot_proto::receiver::ReceiverOptions;
+use ratoon_snapshot_proto::sender::FrameSpec;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
@@ -144,7 +145,7 @@ impl Transfers {
     ///
     /// It also *pins* the snapshot: the store keeps it, and
     /// [`compaction_limit`](Self::compaction_limit) keeps the log. The pin is released when the
-    /// receiver has caught up, or has taken no data for [`Config::idle_timeout`]. A repeated offer does
+    /// receiver has caught up, or has taken no new data for [`Config::idle_timeout`]. A repeated offer does
     /// not renew it, and after that time the offer of a newer snapshot keeps the log only from that
     /// snapshot on. Otherwise a receiver that is dead, waits for its turn, or has a full disk, would
     /// make this node's disk fill up.
@@ -296,11 +297,11 @@ impl Group {
     }
 
     /// Pins a snapshot for as long as its data flows, also after a restart has lost the pin of the offer.
-    fn note_data(&self, id: SnapshotId, receiver: u64) {
+    fn note_data(&self, id: SnapshotId, frame: FrameSpec, receiver: u64) {
         let now = self.clock.now().instant;
         // If the snapshot is gone, the next read fails.
         if self.snapshots.pin(id, receiver, now).is_ok() {
-            self.receivers.lock().note_data(receiver, id, now);
+            self.receivers.lock().note_data(receiver, id, frame, now);
         }
     }
 }

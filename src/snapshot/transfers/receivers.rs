@@ -5,13 +5,18 @@
 //!
 //! | a receiver that, within the idle time, | keeps the log from |
 //! |---|---|
-//! | has taken data, or got its first offer | its last entry. It may be finishing an older snapshot from another node |
+//! | has taken new data, or got its first offer | its last entry. It may be finishing an older snapshot from another node |
 //! | has only been offered a new snapshot | the index of that snapshot |
 //! | has done neither | nowhere |
+//!
+//! Data is new if the receiver has not taken that chunk of that snapshot before. A receiver that keeps
+//! crashing, or loses each snapshot in a failed restore, takes the same chunks for ever.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ratoon_snapshot_proto::limits::CHUNK_BYTES_MIN;
+use ratoon_snapshot_proto::sender::FrameSpec;
 use ratoon_snapshot_proto::{Index, Instant, NodeId, SnapshotId};
 
 #[derive(Debug)]
@@ -22,11 +27,37 @@ pub(super) struct Receivers {
 
 #[derive(Debug)]
 struct Receiver {
-    /// When it has last taken data, or else got its first offer.
+    /// When it has last taken new data, or else got its first offer.
     active_at: Instant,
     snapshot: SnapshotId,
     /// When that snapshot was first offered to it.
     offered_at: Instant,
+    taken: Taken,
+}
+
+/// What a receiver has taken of the snapshot that it pulls, which need not be the one last offered.
+#[derive(Debug, Default)]
+struct Taken {
+    snapshot: Option<SnapshotId>,
+    /// The part, the chunk, and the block size if it took only checksums.
+    chunks: BTreeSet<(u32, u64, Option<u32>)>,
+}
+
+impl Receiver {
+    fn new(snapshot: SnapshotId, now: Instant) -> Receiver {
+        Receiver { active_at: now, snapshot, offered_at: now, taken: Taken::default() }
+    }
+}
+
+impl Taken {
+    /// Returns whether the frame is new data.
+    fn insert(&mut self, snapshot: SnapshotId, frame: FrameSpec) -> bool {
+        if self.snapshot.replace(snapshot) != Some(snapshot) {
+            self.chunks.clear();
+        }
+        let chunk = frame.range.offset / u64::from(CHUNK_BYTES_MIN);
+        self.chunks.insert((frame.range.part, chunk, frame.block_bytes))
+    }
 }
 
 impl Receivers {
@@ -41,14 +72,22 @@ impl Receivers {
             return false;
         }
 
-        let active_at = known.map_or(now, |receiver| receiver.active_at);
-        self.by_id.insert(node, Receiver { active_at, snapshot, offered_at: now });
+        let receiver = self.by_id.entry(node).or_insert_with(|| Receiver::new(snapshot, now));
+        (receiver.snapshot, receiver.offered_at) = (snapshot, now);
         true
     }
 
-    pub fn note_data(&mut self, node: NodeId, snapshot: SnapshotId, now: Instant) {
-        let new = Receiver { active_at: now, snapshot, offered_at: now };
-        self.by_id.entry(node).or_insert(new).active_at = now;
+    pub fn note_data(
+        &mut self,
+        node: NodeId,
+        snapshot: SnapshotId,
+        frame: FrameSpec,
+        now: Instant,
+    ) {
+        let receiver = self.by_id.entry(node).or_insert_with(|| Receiver::new(snapshot, now));
+        if receiver.taken.insert(snapshot, frame) {
+            receiver.active_at = now;
+        }
     }
 
     /// Call it when the receiver has caught up.
@@ -69,9 +108,30 @@ impl Receivers {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_snapshot_proto::Digest;
+    use ratoon_snapshot_proto::{ByteRange, Digest};
 
     use super::*;
+
+    fn chunk(chunk: u64) -> FrameSpec {
+        let range = ByteRange { part: 0, offset: chunk * u64::from(CHUNK_BYTES_MIN), bytes: 1 };
+        FrameSpec { range, block_bytes: None }
+    }
+
+    #[test]
+    fn taking_the_same_chunk_again_does_not_keep_the_log() {
+        let at = Instant::from_millis;
+        let [old, new] = [Digest([1; 32]), Digest([2; 32])];
+        let mut receivers = Receivers::new(Duration::from_millis(100));
+        receivers.note_data(2, old, chunk(0), at(0));
+        receivers.note_data(2, old, chunk(0), at(200));
+        assert_eq!(receivers.limit(2, 10, 3, at(200)), Index::MAX);
+
+        receivers.note_data(2, old, chunk(1), at(400));
+        assert_eq!(receivers.limit(2, 10, 3, at(400)), 3);
+
+        receivers.note_data(2, new, chunk(1), at(600));
+        assert_eq!(receivers.limit(2, 20, 3, at(600)), 3);
+    }
 
     #[test]
     fn only_data_keeps_the_log_from_the_last_entry_of_a_receiver() {
@@ -88,7 +148,7 @@ mod tests {
         assert_eq!(receivers.limit(2, 20, 3, at(300)), 20);
         assert_eq!(receivers.limit(2, 20, 3, at(301)), Index::MAX);
 
-        receivers.note_data(2, new, at(400));
+        receivers.note_data(2, new, chunk(0), at(400));
         assert_eq!(receivers.limit(2, 20, 3, at(500)), 3);
     }
 }

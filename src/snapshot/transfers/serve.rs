@@ -26,8 +26,8 @@ use crate::transport::{Connection, Connector, SendStream, Stream};
 use crate::{ClusterId, Config, Limiter, SnapshotId};
 
 /// The connections that have shown no ticket yet. A further one replaces the oldest. Those with a ticket
-/// need no limit, because each receiver has only one.
-const STRANGERS_MAX: usize = 64;
+/// need no limit, because each receiver has only one. Each can fill 16 MiB of the transport's buffers.
+const STRANGERS_MAX: usize = 16;
 
 type Groups = Mutex<BTreeMap<ClusterId, Weak<Group>>>;
 
@@ -115,11 +115,12 @@ impl Host {
 
         // To the sender, a node is another receiver in each group.
         let receiver = hash(&[&cluster.0[..], &node.to_be_bytes()].concat());
-        let session = self.sender.session(receiver, connection.clone()).on_data(move |id| {
-            if let Some(group) = weak.upgrade() {
-                group.note_data(id, node);
-            }
-        });
+        let session =
+            self.sender.session(receiver, connection.clone()).on_data(move |id, frame| {
+                if let Some(group) = weak.upgrade() {
+                    group.note_data(id, frame, node);
+                }
+            });
         let (groups, stopping) = (self.groups.clone(), group.stopping.clone());
         Some(Admitted { identity: (cluster, node), session, groups, stopping })
     }

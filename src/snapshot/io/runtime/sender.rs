@@ -59,7 +59,7 @@ pub struct Session {
     messages: mpsc::Sender<Message>,
 }
 
-type OnData = Arc<dyn Fn(SnapshotId) + Send + Sync>;
+type OnData = Arc<dyn Fn(SnapshotId, FrameSpec) + Send + Sync>;
 type FindCatalog = Box<dyn Fn(SnapshotId) -> Option<Arc<Catalog>> + Send + Sync>;
 
 impl SenderHandle {
@@ -116,7 +116,7 @@ impl SenderHandle {
             id,
             receiver,
             connection,
-            on_data: Arc::new(drop),
+            on_data: Arc::new(|_, _| {}),
             messages: self.messages.clone(),
         }
     }
@@ -129,7 +129,10 @@ impl SenderHandle {
 
 impl Session {
     /// Calls `on_data` whenever a frame of a snapshot is read for this receiver. It must not block.
-    pub fn on_data(self, on_data: impl Fn(SnapshotId) + Send + Sync + 'static) -> Session {
+    pub fn on_data(
+        self,
+        on_data: impl Fn(SnapshotId, FrameSpec) + Send + Sync + 'static,
+    ) -> Session {
         Session { on_data: Arc::new(on_data), ..self }
     }
 
@@ -358,7 +361,7 @@ impl Driver {
     fn read_frame(&self, stream: u64, snapshot: SnapshotId, frame: FrameSpec) {
         let Some(open) = self.snapshots.get(&snapshot).cloned() else { return };
         let Some(writer) = self.writers.get(&stream) else { return };
-        (writer.on_data)(snapshot);
+        (writer.on_data)(snapshot, frame);
 
         let parts = Arc::clone(&self.parts);
         let compressor = Arc::clone(&self.compressor);
