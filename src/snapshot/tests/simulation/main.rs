@@ -29,16 +29,18 @@ use crate::world::{Event, World};
 
 const SEEDS_DEFAULT: u64 = 30;
 
-/// A run of many seeds without one of these events has tested too little.
-const EXPECTED_EVENTS: [&str; 8] = [
-    "installed a snapshot",
-    "installed a delta",
-    "resumed a pull",
-    "crashed during a pull",
-    "was elected during a pull",
-    "had a file corrupted",
-    "failed to save",
-    "failed to prepare",
+/// A run of this many seeds without the event has tested too little.
+const EXPECTED_EVENTS: [(u64, &str); 9] = [
+    (SEEDS_DEFAULT, "installed a snapshot"),
+    (SEEDS_DEFAULT, "installed a delta"),
+    (SEEDS_DEFAULT, "crashed during a pull"),
+    (SEEDS_DEFAULT, "lost the connection of a pull"),
+    (SEEDS_DEFAULT, "was elected during a pull"),
+    (SEEDS_DEFAULT, "had a file corrupted"),
+    (SEEDS_DEFAULT, "failed to save"),
+    (SEEDS_DEFAULT, "failed to prepare"),
+    // Most states arrive in one piece, so an interrupted pull has nothing to keep.
+    (500, "resumed a pull"),
 ];
 
 #[test]
@@ -79,8 +81,8 @@ fn run_seeds<A: Adapter>() {
     }
 
     println!("{}: the seeds {seeds:?} have passed: {counts:#?}", A::NAME);
-    if seeds.end - seeds.start >= SEEDS_DEFAULT {
-        for expected in EXPECTED_EVENTS {
+    for (seeds_min, expected) in EXPECTED_EVENTS {
+        if seeds.end - seeds.start >= seeds_min {
             assert!(counts.contains_key(expected), "no node has {expected}");
         }
     }

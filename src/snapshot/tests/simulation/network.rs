@@ -93,8 +93,12 @@ impl<A: Adapter> Node<A> {
             while self.has_on_link(other, Fault::Silent) {
                 sleep(Duration::from_millis(500)).await;
             }
-            if length == 0 || self.has_on_link(other, Fault::Cut) {
+            if length == 0 {
                 return Ok(());
+            }
+            if self.has_on_link(other, Fault::Cut) {
+                self.note("lost the connection of a pull");
+                return Err(io::ErrorKind::ConnectionReset.into());
             }
             to.write_all(&packet[..length]).await?;
         }

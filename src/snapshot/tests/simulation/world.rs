@@ -43,8 +43,12 @@ pub struct Settings {
 impl Settings {
     fn draw(seed: u64, rng: &mut StdRng) -> Settings {
         let is_state_durable = rng.random_bool(0.6);
-        let has_several_chunks = rng.random_bool(0.03);
-        let state_kib = if has_several_chunks { 1_050..1_400 } else { 16..96 };
+        // Large states are slow to simulate, but a pull looks for a delta only from 256 KiB on.
+        let state_kib = match seed % 30 {
+            0 => 1_050..1_400,
+            5 | 15 | 25 => 260..320,
+            _ => 16..96,
+        };
         let embedded = TransferMode::Embedded { bytes_max: 64 << 10 };
         Settings {
             seed,

@@ -5,6 +5,7 @@ mod shared;
 
 use std::io;
 use std::ops::RangeBounds;
+use std::time::Duration;
 
 use openraft::error::{self, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -18,6 +19,7 @@ use openraft::{EmptyNode, StorageError, StorageIOError};
 use openraft_0_9 as openraft;
 use ratoon_snapshot::Snapshot;
 use ratoon_snapshot::openraft::v0_9::{self as snapshots, info};
+use tokio::time::sleep;
 
 use self::shared::{Builder, Log, Machine, Network};
 use crate::model::Write;
@@ -98,8 +100,13 @@ impl RaftLogStorage<Types> for Log {
         Ok(())
     }
 
+    /// openraft 0.9 purges the log while it still installs a snapshot. If the installation then fails,
+    /// the node can never start again. So this waits for it, which here takes no simulated time.
     async fn purge(&mut self, last: LogId) -> StorageResult<()> {
-        self.remove_up_to(last);
+        sleep(Duration::from_millis(1)).await;
+        if self.0.applied() >= last.index {
+            self.remove_up_to(last);
+        }
         Ok(())
     }
 }
