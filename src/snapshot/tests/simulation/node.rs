@@ -196,6 +196,7 @@ impl<A: Adapter> Node<A> {
             fs::remove_dir_all(&target)?;
         }
 
+        // A file may have been corrupted since the library verified it. Both ways must detect that.
         if self.world.settings.is_state_durable {
             self.transfers.restore(snapshot, &target).map_err(|error| match error {
                 StoreError::Corrupt { .. } => io::Error::other(INJECTED),
@@ -203,7 +204,12 @@ impl<A: Adapter> Node<A> {
             })?;
         } else {
             fs::create_dir(&target)?;
-            io::copy(&mut snapshot.open(STATE)?, &mut File::create(target.join(STATE))?)?;
+            let copied =
+                io::copy(&mut snapshot.open(STATE)?, &mut File::create(target.join(STATE))?);
+            copied.map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidData => io::Error::other(INJECTED),
+                _ => error,
+            })?;
         }
         self.fail_if_faulty("failed to prepare")?;
         Ok(target.join(STATE))
