@@ -300,8 +300,10 @@ impl Group {
     fn note_data(&self, id: SnapshotId, frame: FrameSpec, receiver: u64) {
         let now = self.clock.now().instant;
         // If the snapshot is gone, the next read fails.
-        if self.snapshots.pin(id, receiver, now).is_ok() {
-            self.receivers.lock().note_data(receiver, id, frame, now);
+        if let Ok(()) = self.snapshots.pin(id, receiver, now)
+            && let Some(stored) = self.snapshots.metadata(id)
+        {
+            self.receivers.lock().note_data(receiver, (id, stored.index), frame, now);
         }
     }
 }

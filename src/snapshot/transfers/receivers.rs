@@ -5,7 +5,8 @@
 //!
 //! | a receiver that, within the idle time, | keeps the log from |
 //! |---|---|
-//! | has taken new data, or got its first offer | its last entry. It may be finishing an older snapshot from another node |
+//! | has taken new data | the index of the snapshot that it has taken it of |
+//! | has got its first offer | its last entry. It may be finishing an older snapshot from another node |
 //! | has only been offered a new snapshot | the index of that snapshot |
 //! | has done neither | nowhere |
 //!
@@ -38,7 +39,8 @@ struct Receiver {
 /// What a receiver has taken of the snapshot that it pulls, which need not be the one last offered.
 #[derive(Debug, Default)]
 struct Taken {
-    snapshot: Option<SnapshotId>,
+    /// With its index.
+    snapshot: Option<(SnapshotId, Index)>,
     /// The part, the chunk, and the block size if it took only checksums.
     chunks: BTreeSet<(u32, u64, Option<u32>)>,
 }
@@ -51,7 +53,7 @@ impl Receiver {
 
 impl Taken {
     /// Returns whether the frame is new data.
-    fn insert(&mut self, snapshot: SnapshotId, frame: FrameSpec) -> bool {
+    fn insert(&mut self, snapshot: (SnapshotId, Index), frame: FrameSpec) -> bool {
         if self.snapshot.replace(snapshot) != Some(snapshot) {
             self.chunks.clear();
         }
@@ -80,12 +82,12 @@ impl Receivers {
     pub fn note_data(
         &mut self,
         node: NodeId,
-        snapshot: SnapshotId,
+        (snapshot, index): (SnapshotId, Index),
         frame: FrameSpec,
         now: Instant,
     ) {
         let receiver = self.by_id.entry(node).or_insert_with(|| Receiver::new(snapshot, now));
-        if receiver.taken.insert(snapshot, frame) {
+        if receiver.taken.insert((snapshot, index), frame) {
             receiver.active_at = now;
         }
     }
@@ -99,7 +101,9 @@ impl Receivers {
     /// index of its snapshot, and `matched` that of its last entry.
     pub fn limit(&self, node: NodeId, pinned: Index, matched: Index, now: Instant) -> Index {
         match self.by_id.get(&node) {
-            Some(receiver) if now - receiver.active_at <= self.idle_max => matched,
+            Some(receiver) if now - receiver.active_at <= self.idle_max => {
+                receiver.taken.snapshot.map_or(matched, |(_, index)| index.max(matched))
+            }
             Some(receiver) if now - receiver.offered_at <= self.idle_max => pinned.max(matched),
             _ => Index::MAX,
         }
@@ -122,19 +126,20 @@ mod tests {
         let at = Instant::from_millis;
         let [old, new] = [Digest([1; 32]), Digest([2; 32])];
         let mut receivers = Receivers::new(Duration::from_millis(100));
-        receivers.note_data(2, old, chunk(0), at(0));
-        receivers.note_data(2, old, chunk(0), at(200));
+        receivers.note_data(2, (old, 10), chunk(0), at(0));
+        receivers.note_data(2, (old, 10), chunk(0), at(200));
         assert_eq!(receivers.limit(2, 10, 3, at(200)), Index::MAX);
 
-        receivers.note_data(2, old, chunk(1), at(400));
-        assert_eq!(receivers.limit(2, 10, 3, at(400)), 3);
+        receivers.note_data(2, (old, 10), chunk(1), at(400));
+        assert_eq!(receivers.limit(2, 10, 3, at(400)), 10);
 
-        receivers.note_data(2, new, chunk(1), at(600));
-        assert_eq!(receivers.limit(2, 20, 3, at(600)), 3);
+        // One that pulls each new snapshot, and installs none, lets go of the log before it.
+        receivers.note_data(2, (new, 20), chunk(1), at(600));
+        assert_eq!(receivers.limit(2, 20, 3, at(600)), 20);
     }
 
     #[test]
-    fn only_data_keeps_the_log_from_the_last_entry_of_a_receiver() {
+    fn only_the_first_offer_keeps_the_log_from_the_last_entry_of_a_receiver() {
         let at = Instant::from_millis;
         let [old, new] = [Digest([1; 32]), Digest([2; 32])];
         let mut receivers = Receivers::new(Duration::from_millis(100));
@@ -148,7 +153,7 @@ mod tests {
         assert_eq!(receivers.limit(2, 20, 3, at(300)), 20);
         assert_eq!(receivers.limit(2, 20, 3, at(301)), Index::MAX);
 
-        receivers.note_data(2, new, chunk(0), at(400));
-        assert_eq!(receivers.limit(2, 20, 3, at(500)), 3);
+        receivers.note_data(2, (new, 20), chunk(0), at(400));
+        assert_eq!(receivers.limit(2, 20, 3, at(500)), 20);
     }
 }

@@ -61,7 +61,7 @@ async fn only_a_request_that_is_served_keeps_the_log() {
     ask(&peer, &first_byte(&offer, 77)).await;
     assert_eq!(source.transfers.compaction_limit(100, |_| 0), 100);
     ask(&peer, &first_byte(&offer, 0)).await;
-    assert_eq!(source.transfers.compaction_limit(100, |_| 0), 0);
+    assert_eq!(source.transfers.compaction_limit(100, |_| 0), 50);
 }
 
 #[tokio::test]

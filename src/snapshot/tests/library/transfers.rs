@@ -245,7 +245,7 @@ async fn data_keeps_a_pin_alive_and_repeated_offers_do_not() {
     let receiver = Node::start(2).await;
     let transfers = &source.transfers;
     let snapshot = save(transfers, 10, &files(&[("file", 100)]));
-    let is_log_kept = || transfers.compaction_limit(10, |_| 0) == 0;
+    let is_log_kept = || transfers.compaction_limit(20, |_| 0) <= snapshot.index();
     let offer = transfers.offer(&snapshot, 2).unwrap();
     assert!(is_log_kept());
     sleep(Duration::from_millis(250)).await;
