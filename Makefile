@@ -37,7 +37,7 @@ ALONE := RUSTFLAGS="$(RUSTFLAGS)"
 SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
 LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
-LIBRARY_TESTS := --test library --example sqlite --example directory
+LIBRARY_TESTS := --test library --test simulation --example sqlite --example directory
 FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft-0-9,ratoon-snapshot/openraft-0-10,ratoon-snapshot/azure,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
 
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true

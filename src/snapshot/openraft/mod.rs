@@ -9,12 +9,14 @@
 //! | `build_snapshot` | a `save` method of [`Transfers`] with `info`, then `with_meta` |
 //! | `install_snapshot` | [`Snapshot::open`] for a state in memory, or [`Transfers::restore`] |
 //! | `get_current_snapshot` | `with_meta` for the snapshot last built or installed |
-//! | `begin_receiving_snapshot` (0.9) | nothing: it is never called, so return an error |
+//! | `begin_receiving_snapshot` (0.9) | nothing: return an error. Only openraft's test suite calls it; save an empty snapshot for that |
 //! | `full_snapshot` of your network | `send`, with an RPC of yours that carries a [`SnapshotRequest`] |
 //! | the handler of that RPC | `receive` |
-//! | a task of yours, every second | `purge_log` |
+//! | a task of yours, every second | `purge_log`. Without it, the log grows for ever |
 //!
-//! Saving, reading and restoring block, so call them in `tokio::task::spawn_blocking`.
+//! Saving, reading and restoring block, so call them in `tokio::task::spawn_blocking`. `info` and
+//! `with_meta` do not. The request and its reply work with any format of serde, and every error converts to
+//! `io::Error`. If you never restore, choose [`RestoreMode::Move`](crate::RestoreMode::Move).
 //!
 //! Keep the handle of your current snapshot, so that the store keeps it. Across a restart, keep its id:
 //! the newest snapshot of the store may be pulled, but not installed. If [`Transfers::snapshot`] no longer
@@ -22,6 +24,9 @@
 //!
 //! Set `max_in_snapshot_log_to_keep` to `u64::MAX`. Otherwise openraft purges the entries that
 //! follow a snapshot while it is in flight, and a slow receiver needs one snapshot after another.
+//!
+//! openraft 0.9 calls `purge` of your log while `install_snapshot` still runs. If the state is durable, let
+//! `purge` wait until it has reached that index. Otherwise a failed installation leaves a gap between the two.
 //!
 //! # Elections
 //!

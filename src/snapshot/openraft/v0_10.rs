@@ -85,7 +85,8 @@ where
     Ok(SnapshotReply::Done(response.vote))
 }
 
-/// Purges the log up to `wanted`, or less while a follower catches up from a snapshot. openraft
+/// Purges the log up to `wanted`, such as the applied index minus 1,000, or less while a follower catches up
+/// from a snapshot. openraft
 /// also keeps the entries that are in no snapshot yet. Call it regularly on every node: it also
 /// cancels a pull that the log has overtaken, and frees old snapshots. Cancellation safe.
 ///

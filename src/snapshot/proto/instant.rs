@@ -75,7 +75,7 @@ clock_reading! {
     /// ```
     /// use std::time::Duration;
     ///
-    /// use ratoon_snapshot::Instant;
+    /// use ratoon_snapshot_proto::Instant;
     ///
     /// let start = Instant::from_millis(500);
     /// let deadline = start + Duration::from_secs(2);

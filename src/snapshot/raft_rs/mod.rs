@@ -75,7 +75,7 @@
 //! # A state on disk
 //!
 //! Call [`Gate::with_durable_state`]. Let your function [restore](Transfers::restore) the snapshot beside the
-//! live state, so that step 5 is only a rename. A crash in step 5 can leave the state behind the start of
+//! live state, so that step 5 only swaps two names, as in `examples/sqlite.rs`. A crash in step 5 can leave the state behind the start of
 //! the log. Check that in step 1, and restore the [`latest`] snapshot then. With
 //! [`RestoreMode::Move`](crate::RestoreMode::Move), the restored directory is the only copy: finish the
 //! rename instead.

@@ -31,9 +31,14 @@ impl Snapshot {
         Snapshot { directory: store.directory(stored.id), stored, store, _held: held }
     }
 
-    /// The digest of its manifest. Equal states have the same id on all nodes.
+    /// The digest of its manifest. Equal files with equal metadata have the same id on all nodes.
     pub fn id(&self) -> SnapshotId {
         self.stored.id
+    }
+
+    /// The sum of the lengths of its files.
+    pub fn total_bytes(&self) -> u64 {
+        self.manifest().total_bytes()
     }
 
     /// It contains all entries up to this index.

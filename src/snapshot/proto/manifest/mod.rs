@@ -247,7 +247,7 @@ impl Part {
 /// Whether a part may have this name: a relative path that stays inside its directory.
 ///
 /// ```
-/// use ratoon_snapshot::manifest::is_safe_name;
+/// use ratoon_snapshot_proto::manifest::is_safe_name;
 ///
 /// assert!(is_safe_name("tables/.000012.sst"));
 /// for name in ["", "/etc/passwd", "../a", "a/../b", "a/./b", "a//b", "a/", "a\\b", "a\nb"] {
