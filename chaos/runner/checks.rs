@@ -412,7 +412,9 @@ fn check_resent(transfers: &[Transfer]) -> Finding {
         // cut.
         let resumes = chain.iter().map(|it| it.resumes).max().unwrap_or(0);
         let timeouts = resumes.saturating_sub(faults);
-        let cuts = faults + timeouts.min(TIMEOUTS_MAX + faults);
+        // An idle member takes the last key ranges over from a slow one, which costs as much.
+        let take_overs = u64::from(chain.iter().any(|it| it.is_by_ranges));
+        let cuts = faults + take_overs + timeouts.min(TIMEOUTS_MAX + faults);
         let bound = RESENT_BYTES_MAX * cuts + BITMAP_BYTES_INTERVAL * sum(|it| it.power_losses);
         let payload = sum(|it| it.payload_bytes);
         let total = sum(|it| it.total_bytes);

@@ -230,6 +230,23 @@ fn an_unfinished_transfer_and_a_failed_one_without_a_successor_are_found() {
 const RESENT: &str = "resent bytes are bounded";
 
 #[test]
+fn only_a_pull_of_key_ranges_may_get_bytes_twice_without_a_fault() {
+    for (is_by_ranges, resent_bytes, expected) in
+        [(false, 1, &[RESENT][..]), (true, 1, &[]), (true, RESENT_BYTES_MAX + 1, &[RESENT])]
+    {
+        let pull = Transfer {
+            is_by_ranges,
+            resent_bytes,
+            faults: 0,
+            resumes: 0,
+            has_other_payload: true,
+            ..installed()
+        };
+        breaks(|observations| observations.transfers[0] = pull, expected);
+    }
+}
+
+#[test]
 fn too_many_resent_bytes_are_found_by_the_receivers_counters_and_by_the_proxies() {
     let by_receiver = |observations: &mut Observations| {
         observations.transfers[0].resent_bytes = RESENT_BYTES_MAX + 1;
