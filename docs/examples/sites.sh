@@ -15,7 +15,8 @@ centre namespace create catalog
 centre collection create catalog/prices
 centre namespace create sales-lyon
 centre namespace set sales-lyon --quota 10GiB
-centre client create lyon --grant catalog=read --grant sales-lyon=own --output lyon.toml
+centre client create lyon --grant catalog=read --grant sales-lyon=write --output lyon.toml
+centre mirror create default/sales sales-lyon/sales --keep-deleted --pushed-by lyon
 
 site remote add centre lyon.toml
 site mirror create centre:catalog catalog

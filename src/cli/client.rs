@@ -2,6 +2,7 @@
 //! cluster, and their permissions.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
@@ -38,7 +39,8 @@ Examples:
 const SET_HELP: &str = "\
 Examples:
   ratoon client set shop --grant prod=read --grant stock=read
-  ratoon client set alice --disabled true";
+  ratoon client set alice --disabled true
+  ratoon client set ship-7 --expected-absence 3d";
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -73,6 +75,9 @@ pub enum Verb {
         /// its access tokens and its S3 key.
         #[arg(long, group = "setting", value_name = "BOOL")]
         disabled: Option<bool>,
+        /// For a site: how long its mirrors may be silent before `ratoon status` warns. 0s removes that.
+        #[arg(long, group = "setting", value_name = "DURATION", value_parser = parse::duration_or_none)]
+        expected_absence: Option<Duration>,
     },
     /// Rotate a client's key, and write a profile with the new one. The old key stops working.
     ///
@@ -147,21 +152,25 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::List => {
             let listed = client.call(v1::ListClientsRequest::default()).await?;
             let rows = listed.clients.iter().map(|client| {
-                let state = if client.disabled { "disabled" } else { "" };
+                let state = match (client.disabled, client.expected_absence_ms) {
+                    (true, _) => "disabled".to_owned(),
+                    (false, 0) => String::new(),
+                    (false, absence) => format!("may be away for {}", text::seconds(absence)),
+                };
                 vec![
                     client.name.clone(),
                     client.grants.join(" "),
                     client.guest_grants.join(" "),
-                    state.to_owned(),
+                    state,
                 ]
             });
             let table =
                 text::table(&["CLIENT", "GRANTS", "AS GUEST", "STATE"], &[], rows.collect());
             context.output.response(&listed, &table)
         }
-        Verb::Set { name, grants, disabled } => {
+        Verb::Set { name, grants, disabled, expected_absence } => {
             let grants = grants.as_deref().map(Grants::parse).transpose()?;
-            set(context, &client, &name, grants, disabled).await
+            set(context, &client, &name, grants, disabled, expected_absence).await
         }
         Verb::Renew { name, output } => {
             let new = NewProfile::stage(context, &client, &name, output, true).await?;
@@ -237,10 +246,12 @@ async fn set(
     name: &Name,
     grants: Option<Grants>,
     disabled: Option<bool>,
+    expected_absence: Option<Duration>,
 ) -> Result<(), CliError> {
     let request = v1::UpdateClientRequest {
         grants: grants.as_ref().map(Into::into),
         disabled,
+        expected_absence_ms: expected_absence.map(parse::milliseconds),
         ..update(name)
     };
     let updated = client.call(request).await?;
@@ -254,6 +265,9 @@ async fn set(
     if let Some(disabled) = disabled {
         let state = if disabled { "disabled" } else { "enabled" };
         lines.push(format!("{state} client {name} at index {}", updated.index));
+    }
+    if let Some(absence) = expected_absence.map(parse::milliseconds) {
+        lines.push(format!("the client {name} may be away for {}", text::seconds(absence)));
     }
     context.output.response(&updated, &lines.join("\n"))
 }

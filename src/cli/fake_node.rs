@@ -109,7 +109,8 @@ impl FakeNode {
         let issuer = Issuer::new(params, key);
         let issue = |name: &str| {
             let key = KeyPair::generate().unwrap();
-            let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+            let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+            params.not_before = std::time::UNIX_EPOCH.into();
             (params.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem())
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

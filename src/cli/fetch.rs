@@ -22,8 +22,11 @@ const POLL_MAX: Duration = Duration::from_millis(250);
 const ADD_EXAMPLES: &str = "\
 This cluster stores the profile with its private key, and its nodes use it to call the other
 cluster. Give the profile's client only the permission that the replication needs:
-  read  to fetch and to mirror
-  own   to push, to promote, and for --max-lag
+  read   to fetch and to mirror
+  write  to push to a mirror that was created with --pushed-by
+  own    to push otherwise, to promote, and for --max-lag
+
+The nodes connect through the proxy in their HTTPS_PROXY, if they have one.
 
 Example:
   ratoon client create shop-7 --grant prod=read --output shop-7.toml  in the other cluster
@@ -140,16 +143,20 @@ impl Arguments {
                 format!("write REMOTE:{}; `ratoon remote list` shows the remotes", far.scope);
             CliError::usage(format!("{} names no remote", far.scope), hint)
         })?;
-        Ok(v1::StartReplicationRequest {
+        Ok(v1::StartReplicationRequest { remote, ..self.options() })
+    }
+
+    /// The request without its remote.
+    pub fn options(&self) -> v1::StartReplicationRequest {
+        v1::StartReplicationRequest {
             scope: self.target.scope.to_string(),
-            remote,
             source: self.source.scope.to_string(),
             revision: (&self.source.revision).into(),
             overwrite: self.overwrite.unwrap_or(0),
             rate: self.rate.unwrap_or(0),
             without_files: self.without_files,
             ..Default::default()
-        })
+        }
     }
 }
 

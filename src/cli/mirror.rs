@@ -9,7 +9,7 @@ use super::context::Context;
 use super::failure::CliError;
 use super::output::document;
 use super::{fetch, parse, text};
-use ratoon_api::types::{Code, ReplicationAction};
+use ratoon_api::types::{Code, Name, ReplicationAction};
 use ratoon_api::v1::{self, ReplicationState};
 
 const CREATE_EXAMPLES: &str = "\
@@ -21,12 +21,14 @@ the target is a former source that a promotion has fenced (made read-only), the 
 failback.
 
 If the target is in the remote, this cluster is the source, and pushes its changes. The other
-cluster then needs no way to connect to this cluster.
+cluster then needs no way to connect to this cluster. If its owner first creates the mirror there with
+--pushed-by, this cluster can feed it, but cannot drop or overwrite it.
 
 Examples:
   ratoon mirror create central:prod/catalog shop/catalog
   ratoon mirror create eu:prod prod --max-lag 1m     a whole namespace
   ratoon mirror create shop/sales central:sales/shop-7 --keep-deleted
+  ratoon mirror create shop/sales sales/shop-7 --keep-deleted --pushed-by shop-7
   ratoon get shop/catalog@within=30s apples          read only if it is that fresh
   ratoon get shop/catalog@source=4711 apples         wait for a write of the source";
 
@@ -45,6 +47,13 @@ both clusters.
 Examples:
   ratoon mirror drop shop/catalog --force
   ratoon mirror drop central:sales/shop-7 --force    at the cluster that pushes";
+
+const PAUSE_EXAMPLES: &str = "\
+Run it in the cluster that has the remote.
+
+Examples:
+  ratoon mirror pause shop/catalog
+  ratoon mirror pause central:sales/shop-7    a mirror that this cluster pushes";
 
 #[derive(Debug, Args)]
 pub struct Target {
@@ -70,6 +79,9 @@ pub enum Verb {
         /// Let a --keep-deleted mirror continue without the records that `mirror list` reports as lost.
         #[arg(long, requires = "keep_deleted")]
         accept_loss: bool,
+        /// Create a mirror here that this client pushes to from its cluster, which has SOURCE. It needs only `write`.
+        #[arg(long, value_name = "CLIENT", value_parser = parse::client, conflicts_with_all = ["max_lag", "accept_loss", "rate"])]
+        pushed_by: Option<Name>,
         /// Do not wait for the initial sync.
         #[arg(long)]
         no_wait: bool,
@@ -93,6 +105,11 @@ pub enum Verb {
     Fence(Target),
     /// Compare a mirror with its source, and repair what differs. This also happens once a day.
     Verify(Target),
+    /// Stop the traffic of a mirror, until `mirror resume`. It stays read-only, and keeps its position.
+    #[command(after_help = PAUSE_EXAMPLES)]
+    Pause(Target),
+    /// Continue a paused mirror.
+    Resume(Target),
     /// Stop a mirror, fetch or push, or lift a fence. The content stays, and becomes writable.
     #[command(after_help = DROP_EXAMPLES)]
     Drop {
@@ -106,12 +123,28 @@ pub enum Verb {
 
 pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     let (Target { target }, action) = match verb {
-        Verb::Create { replication, max_lag, keep_deleted, accept_loss, no_wait } => {
+        Verb::Create { replication, keep_deleted, pushed_by: Some(client), .. } => {
+            return create_for(context, &replication, keep_deleted, &client).await;
+        }
+        Verb::Create {
+            replication,
+            max_lag,
+            keep_deleted,
+            accept_loss,
+            no_wait,
+            pushed_by: None,
+        } => {
             if max_lag.is_none() && !replication.is_outgoing() {
                 require_no_lag_limit(context, &replication.target).await?;
             }
             let request = creation(&replication, max_lag, keep_deleted)?;
             return create(context, &replication, request, accept_loss, no_wait).await;
+        }
+        Verb::Pause(Target { target }) => {
+            return pause(context, &target, ReplicationAction::Pause).await;
+        }
+        Verb::Resume(Target { target }) => {
+            return pause(context, &target, ReplicationAction::Resume).await;
         }
         Verb::List => return list(context).await,
         Verb::Drop { target, force } => {
@@ -276,6 +309,53 @@ async fn create(
     context.output.response(&replication, &shown)
 }
 
+/// Creates a mirror that waits for the pushes of a client.
+async fn create_for(
+    context: &Context,
+    arguments: &fetch::Arguments,
+    keep_deleted: bool,
+    client: &Name,
+) -> Result<(), CliError> {
+    let fetch::Arguments { source, target, .. } = arguments;
+    if source.prefix.is_some() {
+        let hint = format!("write {}, as the cluster of {client} calls it", source.scope);
+        return Err(CliError::usage("with --pushed-by, the source names no remote", hint));
+    }
+
+    let request = v1::StartReplicationRequest {
+        mirror: true,
+        keep_deleted,
+        pushed_by: client.to_string(),
+        ..arguments.options()
+    };
+    let response = context.client_of(target.prefix.as_deref())?.call(request).await?;
+    let flags = [(keep_deleted, " --keep-deleted"), (arguments.without_files, " --without-files")];
+    let flags: String =
+        flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
+    let (source, target) = (&source.scope, &target.scope);
+    let shown = format!(
+        "{target} waits for {client}; there, run `ratoon mirror create {source} REMOTE:{target}{flags}`"
+    );
+    context.output.response(&response, &shown)
+}
+
+async fn pause(
+    context: &Context,
+    target: &Scoped,
+    action: ReplicationAction,
+) -> Result<(), CliError> {
+    let (client, remote) = match push_to(context, target).await? {
+        Some(push) => (context.default_client()?, push.remote),
+        None => (context.client_of(target.prefix.as_deref())?, String::new()),
+    };
+    let scope = target.scope.to_string();
+    let done = if action == ReplicationAction::Pause { "paused" } else { "resumed" };
+    let shown = format!("{done} the mirror {scope}");
+    let request =
+        v1::ChangeReplicationRequest { scope, action: action.into(), remote, session: None };
+    context.output.response(&client.call(request).await?, &shown)
+}
+
 async fn list(context: &Context) -> Result<(), CliError> {
     let listed = context.default_client()?.call(v1::ListReplicationsRequest::default()).await?;
     let document = document(&listed);
@@ -327,7 +407,8 @@ fn replications_table(replications: &[v1::Replication]) -> String {
     let rows = replications.iter().map(|replication| {
         let source = match (replication.state(), replication.remote.as_str()) {
             (ReplicationState::Fenced, _) => "-".to_owned(),
-            (_, "") => format!("pushed {}", replication.source),
+            (_, "") if replication.pushed_by.is_empty() => format!("pushed {}", replication.source),
+            (_, "") => format!("{}, pushed by {}", replication.source, replication.pushed_by),
             (_, remote) => format!("{remote}:{}", replication.source),
         };
         let lag = replication.lag_ms.map_or("-".to_owned(), lag_text);

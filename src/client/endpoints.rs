@@ -14,7 +14,7 @@ use super::Profile;
 use super::discovery::Advertised;
 use super::multiplexer::Multiplexer;
 use super::renewal::Credentials;
-use super::tcp::Connector;
+use super::tcp::{Connector, Proxies};
 use super::verifier::Verifier;
 use ratoon_api::limits;
 use ratoon_api::proto::check_address;
@@ -55,11 +55,12 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    fn new(position: usize, address: &str, profile: Arc<Profile>) -> Result<Choice, Failure> {
+    fn new(position: usize, address: &str, credentials: &Credentials) -> Result<Choice, Failure> {
+        let profile = credentials.profile();
         Ok(Choice {
             position,
             address: address.into(),
-            channel: channel(&profile, address)?,
+            channel: channel(&profile, address, &credentials.proxies)?,
             multiplexer: Arc::default(),
             profile,
         })
@@ -77,7 +78,7 @@ impl Endpoints {
         }
         let all = (0..)
             .zip(addresses)
-            .map(|(position, address)| Choice::new(position, address, credentials.profile()))
+            .map(|(position, address)| Choice::new(position, address, &credentials))
             .collect::<Result<Vec<_>, Failure>>()?;
         Ok(Endpoints::of(all, credentials))
     }
@@ -98,9 +99,8 @@ impl Endpoints {
     pub(super) fn choose(&self) -> Result<Choice, Failure> {
         let List { all, preferred, .. } = &mut *self.list.lock();
         let choice = &mut all[*preferred];
-        let profile = self.credentials.profile();
-        if !Arc::ptr_eq(&choice.profile, &profile) {
-            *choice = Choice::new(*preferred, &choice.address, profile)?;
+        if !Arc::ptr_eq(&choice.profile, &self.credentials.profile()) {
+            *choice = Choice::new(*preferred, &choice.address, &self.credentials)?;
         }
         Ok(choice.clone())
     }
@@ -168,12 +168,12 @@ impl List {
     ) -> Result<Choice, Failure> {
         match self.all.iter().find(|known| *known.address == *address) {
             Some(known) => Ok(Choice { position, ..known.clone() }),
-            None => Choice::new(position, address, credentials.profile()),
+            None => Choice::new(position, address, credentials),
         }
     }
 }
 
-fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {
+fn channel(profile: &Profile, address: &str, proxies: &Proxies) -> Result<Channel, Failure> {
     let invalid = |problem: String| {
         Failure::new(Code::InvalidArgument, problem)
             .hint("endpoints are host:port, for example 10.0.0.1:7402")
@@ -199,5 +199,5 @@ fn channel(profile: &Profile, address: &str) -> Result<Channel, Failure> {
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .connect_with_connector_lazy(Connector::new(CONNECT_TIMEOUT)))
+        .connect_with_connector_lazy(Connector::new(CONNECT_TIMEOUT, proxies.clone())))
 }

@@ -261,6 +261,7 @@ use self::endpoints::Endpoints;
 use self::put_groups::PutGroups;
 use self::renewal::Credentials;
 use self::session::Sessions;
+use self::tcp::Proxies;
 use self::write_order::WriteOrder;
 
 pub use self::changes::{Diff, RestoreOptions, Watch, WatchOptions};
@@ -371,8 +372,23 @@ impl Client {
 
     /// Like [`connect`](Client::connect), with explicit options.
     pub fn connect_with(profile: &Profile, options: ClientOptions) -> Result<Client, Failure> {
-        let endpoints =
-            Arc::new(Endpoints::new(Arc::new(Credentials::new(profile)), &profile.endpoints)?);
+        Client::connect_by(profile, options, Proxies::default())
+    }
+
+    /// Like [`connect`](Client::connect), through the proxy that `HTTPS_PROXY` and `NO_PROXY` choose.
+    /// Nodes call other clusters this way. Other clients are usually in the network of their cluster.
+    #[doc(hidden)]
+    pub fn connect_to_remote(profile: &Profile) -> Result<Client, Failure> {
+        Client::connect_by(profile, ClientOptions::default(), Proxies::from_environment())
+    }
+
+    fn connect_by(
+        profile: &Profile,
+        options: ClientOptions,
+        proxies: Proxies,
+    ) -> Result<Client, Failure> {
+        let credentials = Arc::new(Credentials::new(profile, proxies));
+        let endpoints = Arc::new(Endpoints::new(credentials, &profile.endpoints)?);
         let sessions = Arc::new(Sessions::new(options.writes_max));
         Ok(Client {
             endpoints,

@@ -12,6 +12,7 @@ use tonic::Status;
 use super::call::missing;
 use super::endpoints::Choice;
 use super::rpc;
+use super::tcp::Proxies;
 use super::{Client, Profile};
 
 /// Timeout of a renewal that a node only advises. It bounds how long such a renewal delays a call.
@@ -25,11 +26,16 @@ pub(super) struct Credentials {
     profile: Mutex<Arc<Profile>>,
     /// Locked during a renewal. Contains the time of the last advised renewal.
     renewing: tokio::sync::Mutex<Option<Instant>>,
+    pub(super) proxies: Proxies,
 }
 
 impl Credentials {
-    pub(super) fn new(profile: &Profile) -> Self {
-        Credentials { profile: Mutex::new(Arc::new(profile.clone())), renewing: None.into() }
+    pub(super) fn new(profile: &Profile, proxies: Proxies) -> Self {
+        Credentials {
+            profile: Mutex::new(Arc::new(profile.clone())),
+            renewing: None.into(),
+            proxies,
+        }
     }
 
     pub(super) fn profile(&self) -> Arc<Profile> {

@@ -88,7 +88,7 @@ impl Client {
         let request = v1::ChangeReplicationRequest {
             scope: scope.to_string(),
             action: action.into(),
-            session: None,
+            ..Default::default()
         };
         Ok(self.call(request).await?.index)
     }

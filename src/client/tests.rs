@@ -53,7 +53,8 @@ impl Trust {
 
 fn issue(authority: &CertifiedIssuer<'_, KeyPair>, name: &str) -> (String, String) {
     let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new([name.to_owned()]).unwrap();
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.not_before = std::time::UNIX_EPOCH.into();
     (params.signed_by(&key, authority).unwrap().pem(), key.serialize_pem())
 }
 

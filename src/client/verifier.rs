@@ -14,10 +14,10 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 pub(super) const OTHER_AUTHORITY: &str =
     "the node has another certificate authority than the profile";
 
-/// The fixed time, in the year 2000, at which certificates are verified, so that no wrong clock
+/// The fixed time, the start of 1970, at which certificates are verified, so that no wrong clock
 /// locks a client out. Their expiry protects nothing: a node that has the key of a certificate also
 /// has the key of the authority.
-const VERIFIED_AT: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(946_684_800));
+const VERIFIED_AT: UnixTime = UnixTime::since_unix_epoch(Duration::ZERO);
 
 #[derive(Debug)]
 pub(super) struct Verifier {

@@ -49,7 +49,8 @@ impl ClientRemote {
     /// Connects to a remote. The connections run on the tokio runtime of the caller.
     pub fn connect(remote: &v1::Remote) -> Result<ClientRemote, Failure> {
         let profile = Profile::from(remote);
-        let connect = || Ok::<_, Failure>(Client::connect(&profile)?.with_timeout(REMOTE_TIMEOUT));
+        let connect =
+            || Ok::<_, Failure>(Client::connect_to_remote(&profile)?.with_timeout(REMOTE_TIMEOUT));
         let name = Name::parse("remote", &remote.name)?;
         Ok(ClientRemote { name, client: connect()?, reports: connect()? })
     }

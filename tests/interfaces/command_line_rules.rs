@@ -38,6 +38,7 @@ pub const HARMLESS: &str = "
     collection create, collection list, collection describe, collection rename
     collection cancel, collection materialize, tag create, tag list
     remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
+    mirror pause, mirror resume
     profile create, profile list, profile renew";
 
 /// Commands that call a cluster. Commas and line ends separate them.
@@ -69,6 +70,7 @@ pub const CALLING: &str = "
     lock a/b k -- true, lock list a/b, lock break a/b k
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
+    mirror pause a, mirror resume a
     mirror drop a
     cluster snapshot list, cluster snapshot create, cluster snapshot verify aabb
     cluster transfer list, cluster transfer cancel 2, cluster transfer limit none";

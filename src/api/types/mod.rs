@@ -38,7 +38,7 @@ pub use failure::{Code, Failure, Retry, causes};
 pub use grants::{Grants, Permission};
 pub use id::{ClusterId, Digest, Index, NodeId, SnapshotId, TokenId};
 pub use lock::{LockName, LockTtl};
-pub use name::{CollectionName, DEFAULT_NAMESPACE, Name};
+pub use name::{CollectionName, DEFAULT_NAMESPACE, NAME_BYTES_MAX, Name};
 pub use pattern::NamespacePattern;
 pub use read::{
     Consistency, HistoryOptions, HistoryPage, KeyVersion, Record, Revision, ScanOptions, ScanPage,

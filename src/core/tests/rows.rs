@@ -163,8 +163,13 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
         &mut Vec::new(),
     );
     golden(
-        &Client { key: [0x11; 32], grants: vec!["a=own".into()], disabled: true },
-        &format!("01{}0105613d6f776e01", "11".repeat(32)),
+        &Client {
+            key: [0x11; 32],
+            grants: vec!["a=own".into()],
+            disabled: true,
+            expected_absence_ms: 2,
+        },
+        &format!("01{}0105613d6f776e0102", "11".repeat(32)),
         &mut Vec::new(),
     );
 }
@@ -435,9 +440,10 @@ fn outcomes_round_trip() {
 
 #[test]
 fn the_encoding_of_upstreams_and_deleted_chunks_is_stable() {
-    let content = Some(Freshness { source_index: 2, at: ClusterTime::from_millis(3), age_ms: 4 });
+    let content =
+        Some(Freshness { source_index: 2, at: ClusterTime::from_millis(3), age_ms: 4, term: 5 });
     let upstream =
         Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
-    golden(&upstream, "0101000101020304", &mut Vec::new());
+    golden(&upstream, "010100010102030405", &mut Vec::new());
     golden(&Deleted { bytes: 5, namespaces: vec!["a".into()] }, "0105010161", &mut Vec::new());
 }

@@ -9,10 +9,10 @@ use ratoon_model::types::{Code, Failure, Grants, Name, RegisteredClient};
 use ratoon_store::apply::idempotency;
 use ratoon_store::cluster::tokens;
 use ratoon_store::error::{RequestError, StateError};
-use ratoon_store::stored;
 use ratoon_store::tables::CLIENTS;
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::permissions::client_not_found;
+use ratoon_store::{read, stored};
 
 use super::{access_tokens, guests, isolation, s3_keys};
 
@@ -67,6 +67,16 @@ pub fn update_client(
     Ok(())
 }
 
+pub fn expect_absence(
+    tx: &mut Transaction<'_>,
+    name: &Name,
+    expected_absence_ms: u64,
+) -> Result<(), RequestError> {
+    let row = CLIENTS.get(tx, name)?.ok_or_else(|| client_not_found(name))?;
+    CLIENTS.put(tx, name, &stored::Client { expected_absence_ms, ..row });
+    Ok(())
+}
+
 pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestError> {
     if !tx.state.register.clients.contains_key(name) {
         return Err(client_not_found(name).into());
@@ -88,11 +98,12 @@ pub(super) fn revoke_credentials(tx: &mut Transaction<'_>, client: &Name) {
     s3_keys::revoke_s3_key(tx, client);
 }
 
-fn put_client(tx: &mut Transaction<'_>, client: RegisteredClient) -> Result<(), Failure> {
+fn put_client(tx: &mut Transaction<'_>, client: RegisteredClient) -> Result<(), RequestError> {
     if !client.is_administrator() {
         require_other_administrator(tx, &client.name)?;
     }
-    CLIENTS.put(tx, &client.name, &stored::Client::from(&client));
+    let expected_absence_ms = read::expected_absence_ms(tx, client.name.as_str())?;
+    CLIENTS.put(tx, &client.name, &stored::Client { expected_absence_ms, ..(&client).into() });
     Arc::make_mut(&mut tx.state.register).clients.insert(client.name.clone(), Arc::new(client));
     Ok(())
 }
@@ -123,5 +134,6 @@ pub fn describe_client(
         grants: client.grants.to_texts(),
         disabled: client.disabled,
         guest_grants: Grants { namespaces, ..Grants::default() }.to_texts(),
+        expected_absence_ms: read::expected_absence_ms(view, client.name.as_str())?,
     })
 }

@@ -30,7 +30,7 @@ pub fn update_client(message: UpdateClient) -> Planned<()> {
         Some(list) => Some(Grants::parse(&list.grants)?),
         None => None,
     };
-    let disabled = message.disabled;
+    let UpdateClient { disabled, expected_absence_ms, .. } = message;
 
     let new_grants = grants.as_ref().map(|grants| format!(" with {grants}")).unwrap_or_default();
     let new_key = if key.is_some() { " with a new key" } else { "" };
@@ -41,7 +41,10 @@ pub fn update_client(message: UpdateClient) -> Planned<()> {
     };
     Ok(Rules::admin()
         .audit(Audit::access("update client", format!("{name}{new_grants}{new_key}{new_state}")))
-        .call(move |tx| clients::update_client(tx, &name, key, grants, disabled)))
+        .call(move |tx| {
+            clients::update_client(tx, &name, key, grants, disabled)?;
+            expected_absence_ms.map_or(Ok(()), |ms| clients::expect_absence(tx, &name, ms))
+        }))
 }
 
 pub fn drop_client(request: v1::DropClientRequest) -> Planned<v1::DropClientResponse> {

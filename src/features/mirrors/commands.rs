@@ -9,7 +9,7 @@ use ratoon_api::parse::milliseconds;
 use ratoon_model::limits::{EPOCHS_MAX, NODES_MAX};
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::{
-    DecodeError, check_address, failure_from_proto, invalid, revision_from, v1,
+    DecodeError, check_address, client_from, failure_from_proto, invalid, revision_from, v1,
 };
 use ratoon_model::types::{ClusterId, Name, Permission, ReplicationAction, Revision, Scope};
 use ratoon_store::commands::enumerated;
@@ -59,7 +59,7 @@ pub fn start_replication(
     let options = v1::StartReplicationRequest { session: None, ..request };
     let scope = validate_options(&options)?;
     let rules = if options.remote.is_empty() && options.mirror {
-        owner_of(&scope).audit(Audit::data("receive mirror", &scope))
+        feeder_of(&scope).audit(Audit::data("receive mirror", &scope))
     } else if options.remote.is_empty() {
         owner_of(&scope).audit(Audit::data("receive push", &scope))
     } else {
@@ -81,8 +81,19 @@ pub fn change_replication(
     let scope: Scope = request.scope.parse()?;
     let action: ReplicationAction = enumerated("action", request.action)?;
     let admin = || Rules::admin().metered();
-    let audit = |action| Audit::data(action, &scope);
+    let is_pause = action == ReplicationAction::Pause;
+    let is_pause_or_resume = is_pause || action == ReplicationAction::Resume;
+    let push = match request.remote.as_str() {
+        "" => None,
+        remote if is_pause_or_resume => Some(PushTarget::parse(remote, &request.scope)?),
+        _ => return Err(invalid("only a pause or a resumption names a remote").into()),
+    };
+
+    let object = push.as_ref().map_or(scope.to_string(), PushTarget::to_string);
+    let audit = |action| Audit::data(action, &object);
     let rules = match action {
+        ReplicationAction::Pause => admin().audit(audit("pause mirror")),
+        ReplicationAction::Resume => admin().audit(audit("resume mirror")),
         ReplicationAction::Promote => admin().audit(audit("promote mirror")),
         ReplicationAction::ForcePromote => admin().audit(audit("promote mirror by force")),
         ReplicationAction::CancelPromotion => admin().audit(audit("cancel promotion")),
@@ -91,9 +102,10 @@ pub fn change_replication(
         _ => owner_of(&scope),
     };
     Ok(rules.despite_protection().call(move |tx| {
-        match action {
-            ReplicationAction::Fence => failover::fence(tx, &scope, None)?,
-            other => failover::change_replication(tx, &scope, other)?,
+        match (&push, action) {
+            (Some(target), _) => pushes::pause_push(tx, target, is_pause)?,
+            (None, ReplicationAction::Fence) => failover::fence(tx, &scope, None)?,
+            (None, other) => failover::change_replication(tx, &scope, other)?,
         }
         tx.starts_work = true;
         Ok(v1::ChangeReplicationResponse { index: tx.index() })
@@ -102,12 +114,12 @@ pub fn change_replication(
 
 pub fn receive_page(message: internal::ReceivePage) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
-    Ok(owner_of(&scope).stores_data().call(move |tx| state::receive_page(tx, &scope, &message)))
+    Ok(feeder_of(&scope).stores_data().call(move |tx| state::receive_page(tx, &scope, &message)))
 }
 
 pub fn replication_progress(message: internal::ReplicationProgress) -> Planned<()> {
     let scope: Scope = message.scope.parse()?;
-    Ok(owner_of(&scope).call(move |tx| state::note_replication_progress(tx, &scope, &message)))
+    Ok(feeder_of(&scope).call(move |tx| state::note_replication_progress(tx, &scope, &message)))
 }
 
 pub fn report_replication_failure(message: internal::ReportReplicationFailure) -> Planned<()> {
@@ -186,6 +198,11 @@ fn owner_of(scope: &Scope) -> Rules {
     Rules::needs(Permission::Own, &scope.namespace).metered()
 }
 
+/// The rules for the commands that feed a pushed mirror. `state/senders.rs` decides which writer may.
+fn feeder_of(scope: &Scope) -> Rules {
+    Rules::needs(Permission::Write, &scope.namespace).metered()
+}
+
 /// Validates the options of a replication, and returns the scope that receives the data.
 fn validate_options(options: &v1::StartReplicationRequest) -> Result<Scope, DecodeError> {
     let scope: Scope = options.scope.parse()?;
@@ -193,6 +210,9 @@ fn validate_options(options: &v1::StartReplicationRequest) -> Result<Scope, Deco
     let is_earlier = revision_from(options.revision.clone())? != Revision::Now;
     if !options.remote.is_empty() {
         Name::parse("remote", &options.remote)?;
+    }
+    if !options.pushed_by.is_empty() {
+        client_from(&options.pushed_by)?;
     }
     let is_pushed_mirror = options.mirror && options.remote.is_empty();
     let writers_max = if is_pushed_mirror { EPOCHS_MAX } else { 0 };
@@ -205,6 +225,8 @@ fn validate_options(options: &v1::StartReplicationRequest) -> Result<Scope, Deco
     } else if options.keep_deleted && !(is_pushed_mirror && scope.name.is_some()) {
         "only a mirror of one collection, which its source pushes, can keep deleted records"
             .to_owned()
+    } else if !options.pushed_by.is_empty() && !is_pushed_mirror {
+        "only a mirror without a remote is pushed by a client".to_owned()
     } else if !has_valid_writers {
         format!("only a pushed mirror has writers: at most {EPOCHS_MAX} ids of clusters")
     } else if is_pushed_mirror && options.lag_ms_max > 0 {

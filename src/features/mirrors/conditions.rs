@@ -7,6 +7,7 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::ConditionCode as Code;
 use ratoon_store::StateError;
+use ratoon_store::read::expected_absence_ms;
 use ratoon_watches::MIRROR_LAG_MAX;
 
 use super::state::{list_pushes, list_replications};
@@ -21,8 +22,16 @@ impl HealthRules for Rules {
     ) -> Result<Vec<Finding>, StateError> {
         let received = list_replications(view, observation.now)?;
         let pushed = list_pushes(view, observation.now)?;
-        let of_received = received.iter().filter_map(|(_, status)| replication(status));
-        Ok(of_received.chain(pushed.into_iter().filter_map(push)).collect())
+
+        let mut findings = Vec::new();
+        for (_, status) in &received {
+            let is_away = status.state() == ReplicationState::Disconnected;
+            if !is_away || status.silence_ms >= expected_absence_ms(view, &status.pushed_by)? {
+                findings.extend(replication(status));
+            }
+        }
+        findings.extend(pushed.into_iter().filter_map(push));
+        Ok(findings)
     }
 }
 
@@ -37,8 +46,11 @@ fn push(mut push: v1::Replication) -> Option<Finding> {
 
 fn replication(replication: &v1::Replication) -> Option<Finding> {
     let kind = if replication.is_mirror { "mirror" } else { "copy into" };
-    let failure =
-        replication.failure.as_ref().map_or("its source is silent", |failure| &failure.message);
+    let failure = match (&replication.failure, replication.pushed_by.as_str()) {
+        (Some(failure), _) => failure.message.clone(),
+        (None, "") => "its source is silent".to_owned(),
+        (None, client) => format!("the client {client} is silent"),
+    };
     let found = |code, rest: String| {
         Finding::new(code, &replication.scope, format!("the {kind} {} {rest}", replication.scope))
     };
@@ -71,6 +83,13 @@ fn replication(replication: &v1::Replication) -> Option<Finding> {
         }
         ReplicationState::CatchingUp | ReplicationState::Following if lag > MIRROR_LAG_MAX => {
             found(Code::MirrorLagging, format!("is {} behind its source", seconds(lag)))
+                .aged(lag - MIRROR_LAG_MAX)
+        }
+        ReplicationState::Paused if replication.lag_ms.is_none() => {
+            found(Code::MirrorEmpty, "is paused, and has no content of its source yet".to_owned())
+        }
+        ReplicationState::Paused if lag > MIRROR_LAG_MAX => {
+            found(Code::MirrorLagging, format!("is paused, and {} behind its source", seconds(lag)))
                 .aged(lag - MIRROR_LAG_MAX)
         }
         ReplicationState::Promoted if replication.fencing => {

@@ -9,6 +9,7 @@ use ratoon_jobs::host::{Host, Remote};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Command, Failure, Name, Scope};
 
+use super::pacer::foreign;
 use super::state;
 
 /// A cache of one remote's client. The client is reused as long as the stored profile of the remote
@@ -66,9 +67,9 @@ fn suspended(name: &str) -> Failure {
         .hint(format!("unless this is a drill, run `ratoon remote resume {name}`"))
 }
 
-/// Returns a function that prefixes the message of a failure with the name of the remote.
+/// Returns a function that marks a failure as that of the remote.
 pub(super) fn from_remote(name: &str) -> impl Fn(Failure) -> Failure {
-    move |failure| Failure { message: format!("remote {name}: {}", failure.message), ..failure }
+    move |failure| foreign(&format!("remote {name}"), &failure)
 }
 
 /// Turns `NotReady` into `Unavailable`. The job supervisor takes `NotReady` to mean that this node

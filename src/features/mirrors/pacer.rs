@@ -128,8 +128,23 @@ pub fn storable(failure: &Failure) -> Failure {
     }
 }
 
+/// Marks each text of another cluster's failure with its origin, so that nobody takes its advice for ours.
+pub fn foreign(origin: &str, failure: &Failure) -> Failure {
+    let marked =
+        |text: &str| if text.is_empty() { String::new() } else { format!("{origin}: {text}") };
+    storable(&Failure {
+        message: marked(&failure.message),
+        hint: marked(&failure.hint),
+        ..*failure
+    })
+}
+
 pub fn storable_text(text: &str) -> String {
-    let printable = |character: char| if character.is_control() { ' ' } else { character };
+    // These break lines, or reorder the text around them.
+    let is_layout = |character| matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let printable = |character: char| {
+        if character.is_control() || is_layout(character) { ' ' } else { character }
+    };
     text.chars().take(MESSAGE_CHARS_MAX).map(printable).collect()
 }
 

@@ -34,7 +34,7 @@ use ratoon_model::proto::{decode_bounded, failure_from_proto, failure_to_proto, 
 use ratoon_model::types::{Code, Failure, Index, Instant, Retry, Revision, Scope};
 
 use super::connection::as_job_failure;
-use super::pacer::{ReplicationPacer, Setback, is_interruption, storable, storable_text};
+use super::pacer::{ReplicationPacer, Setback, foreign, is_interruption, storable_text};
 use super::pages::{chunks_of_pages, pack};
 use super::reports::with_reports;
 use super::state::messages::{Page, PageRequest};
@@ -508,11 +508,12 @@ fn storable_replication(mut replication: v1::Replication) -> v1::Replication {
         &mut replication.source,
         &mut replication.lost,
         &mut replication.watch,
+        &mut replication.pushed_by,
     ] {
         *text = storable_text(text);
     }
-    replication.failure = replication
-        .failure
-        .map(|failure| failure_to_proto(&storable(&failure_from_proto(failure))));
+    replication.failure = replication.failure.map(|failure| {
+        failure_to_proto(&foreign("its mirror reports", &failure_from_proto(failure)))
+    });
     replication
 }

@@ -20,7 +20,7 @@ use ratoon_model::proto::internal::v1::{ReceivePage, ReplicationProgress};
 use ratoon_model::proto::{failure_from_proto, v1};
 use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Principal, Request, Scope};
 
-use super::pacer::storable;
+use super::pacer::foreign;
 use super::pages::Arrived;
 use super::state;
 use super::state::messages::PageRequest;
@@ -133,8 +133,7 @@ pub async fn note_push_progress(
     // This also checks that the client may push to the replication at this step.
     host.propose(Request { session: None, client: Some(client), command }).await?;
     if let Some(failure) = failure {
-        let mut failure = storable(&failure_from_proto(failure));
-        failure.message.insert_str(0, "its source reports: ");
+        let failure = foreign("its source reports", &failure_from_proto(failure));
         record_failure(host, scope, step, failure).await;
     }
     Ok(())

@@ -36,6 +36,10 @@ pub(super) async fn prepare_as(
     request: &mut PageRequest,
 ) -> Result<(), Failure> {
     let state = host.view(Consistency::Linearizable).await?;
+    if let Some(client) = client {
+        state::require_own_slot(&*state.view, request, client).map_err(for_receiver)?;
+    }
+
     let commands = state::prepare(&*state.view, request, state.now.monotonic);
     for Preparation { command, is_required } in commands.map_err(for_receiver)? {
         let executing = async {

@@ -8,6 +8,7 @@ use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::types::ConditionCode as Code;
 use ratoon_store::StateError;
+use ratoon_store::read::expected_absence_ms;
 
 use super::slots::list_slots;
 
@@ -22,7 +23,17 @@ impl HealthRules for Rules {
         view: &dyn View,
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError> {
-        Ok(list_slots(view, observation.now, |_| true)?.iter().filter_map(slot).collect())
+        let mut findings = Vec::new();
+        for mut watch in list_slots(view, observation.now, |_| true)? {
+            let absence_ms = expected_absence_ms(view, &watch.client)?;
+            // With a maximum lag, an absence stops the writes.
+            let is_expected = |mirror: &mut v1::MirrorProgress| {
+                watch.lag_ms_max == 0 && mirror.progress_age_ms < absence_ms
+            };
+            watch.mirror.take_if(is_expected);
+            findings.extend(slot(&watch));
+        }
+        Ok(findings)
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ratoon_core::features::access;
 use ratoon_core::store::read;
+use ratoon_model::proto::internal::v1::UpdateClient;
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{client_from, consistency_from};
 use ratoon_model::types::{self, BearerToken, Command, Failure, Grants, TokenId};
@@ -40,19 +41,28 @@ impl Clients for Services {
         caller: Caller,
         request: UpdateClientRequest,
     ) -> Result<UpdateClientResponse, Failure> {
-        let UpdateClientRequest { name, grants, disabled, certificate_request } = request;
+        let UpdateClientRequest {
+            name,
+            grants,
+            disabled,
+            certificate_request,
+            expected_absence_ms,
+        } = request;
         let name = client_from(&name)?;
-        let grants = match grants {
-            Some(list) => Some(Grants::parse(&list.grants)?),
-            None => None,
-        };
         let (certificates, key) = if certificate_request.is_empty() {
             (None, None)
         } else {
             let key = PublicKey::of_request(&certificate_request)?;
             (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
         };
-        let command = Command::update_client(name, key, grants, disabled);
+        let key = key.map(|key| key.to_vec().into());
+        let command = Command::UpdateClient(UpdateClient {
+            name: name.to_string(),
+            key,
+            grants,
+            disabled,
+            expected_absence_ms,
+        });
         let index = self.commit(&caller, command).await?;
         Ok(UpdateClientResponse { certificates, index })
     }

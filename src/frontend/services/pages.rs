@@ -97,7 +97,7 @@ impl Services {
         request: PollPushRequest,
     ) -> Result<PushState, Failure> {
         let scope: Scope = request.scope.parse()?;
-        client.require(&scope.namespace, Permission::Own)?;
+        client.require(&scope.namespace, Permission::Write)?;
         let host = self.handle.host();
         if let Some(progress) = request.progress {
             note_push_progress(&host, client.principal(), &scope, progress).await?;
@@ -116,7 +116,7 @@ impl Services {
         let WritePagesRequest { scope, step, mut piece } =
             next(&mut messages).await?.unwrap_or_default();
         let scope: Scope = scope.parse()?;
-        client.require(&scope.namespace, Permission::Own)?;
+        client.require(&scope.namespace, Permission::Write)?;
         let partials = self.partials.of(&client.name, Purpose::WritePages(&scope));
         let service = self.clone();
         Ok(Incoming::new(client.clone(), partials).run(|mut incoming| async move {

@@ -87,7 +87,11 @@ impl Command {
     pub fn change_replication(scope: &Scope, action: ReplicationAction) -> Command {
         let scope = scope.to_string();
         let action = action.into();
-        Command::ChangeReplication(v1::ChangeReplicationRequest { scope, action, session: None })
+        Command::ChangeReplication(v1::ChangeReplicationRequest {
+            scope,
+            action,
+            ..Default::default()
+        })
     }
 
     pub fn report_replication_failure(scope: &Scope, step: Index, failure: &Failure) -> Command {
@@ -124,6 +128,7 @@ impl Command {
             key: key.map(|key| Bytes::copy_from_slice(&key)),
             grants: grants.as_ref().map(Into::into),
             disabled,
+            expected_absence_ms: None,
         })
     }
 

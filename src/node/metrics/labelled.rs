@@ -68,6 +68,12 @@ impl Labelled {
                 by_code(conditions, |ages| seconds(ages.iter().copied().max())),
             ),
             (
+                "ratoon_mirror_lag_seconds",
+                "Replication lag of a mirror that this cluster has or pushes. Alert above what you can \
+             afford to lose. Labels: scope, and client (that pushes it here, or empty).",
+                mirrors(&sources.replications),
+            ),
+            (
                 "ratoon_remote_mirror_lag_seconds",
                 "At a source, the largest replication lag of the mirrors in other clusters. \
              Label: client.",
@@ -120,6 +126,17 @@ fn by_code(conditions: &[v1::HealthCondition], of_ages: fn(&[u64]) -> f64) -> Se
         )
     };
     Series::Gauges(ConditionCode::ALL.iter().map(gauge).collect())
+}
+
+/// A mirror without content lags by the time for which its source has been silent.
+fn mirrors(replications: &[v1::Replication]) -> Series {
+    let mut lags = BTreeMap::<Labels, Option<u64>>::new();
+    for mirror in replications.iter().filter(|replication| replication.is_mirror) {
+        let labels = vec![("scope", mirror.scope.clone()), ("client", mirror.pushed_by.clone())];
+        let largest = lags.entry(labels).or_default();
+        *largest = mirror.lag_ms.or(Some(mirror.silence_ms)).max(*largest);
+    }
+    Series::Gauges(lags.into_iter().map(|(labels, lag_ms)| (labels, seconds(lag_ms))).collect())
 }
 
 fn remote_mirrors(slots: &[v1::NamedWatch]) -> Series {
@@ -204,6 +221,22 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn the_lag_of_a_pushed_mirror_names_its_site() {
+        let of = |site: &str, lag_ms| v1::Replication {
+            scope: format!("{site}/sales"),
+            pushed_by: site.into(),
+            is_mirror: true,
+            lag_ms,
+            silence_ms: 7_000,
+            ..Default::default()
+        };
+        let replications = vec![of("lyon", Some(45_000)), of("oslo", None)];
+        let rendered = render(&Sources { replications, ..Default::default() });
+        assert!(rendered.contains(r#"_lag_seconds{scope="lyon/sales",client="lyon"} 45.0"#));
+        assert!(rendered.contains(r#"_lag_seconds{scope="oslo/sales",client="oslo"} 7.0"#));
     }
 
     #[test]

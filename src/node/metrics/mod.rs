@@ -341,7 +341,6 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
     };
     // Other clusters report these numbers, so their sums may overflow.
     let received = || replications.iter().flat_map(|replication| replication.received);
-    let lag_ms = replications.iter().flat_map(|replication| replication.lag_ms).max().unwrap_or(0);
     let failing = count(|replication| {
         matches!(replication.state(), Degraded | Disconnected | Diverged | Failed)
     });
@@ -357,11 +356,6 @@ fn replications(Sources { replications, slots, .. }: &Sources) -> Vec<Metric> {
             "ratoon_mirrors_following",
             "Mirrors that are up to date.",
             count(|it| it.state() == Following),
-        ),
-        (
-            "ratoon_mirror_lag_seconds",
-            "Largest replication lag of a mirror. Alert above what you can afford to lose.",
-            lag_ms / 1000,
         ),
         (
             "ratoon_replications_failing",

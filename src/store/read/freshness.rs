@@ -32,8 +32,8 @@ pub fn require_fresh(
         return behind(format!("{name} has no content of the cluster that accepts the writes"));
     };
 
-    let now = APPLIED.read(view)?.time.assumed;
-    let age = now - content.at + Duration::from_millis(content.age_ms);
+    let applied = APPLIED.read(view)?;
+    let age = applied.time.assumed - content.at + Duration::from_millis(content.age_ms);
     let reached = content.source_index;
     match *revision {
         Revision::SourceIndex(index) if reached < index => {
@@ -43,6 +43,11 @@ pub fn require_fresh(
         Revision::Within(_) if source_has_ended => {
             behind(format!("{name} follows a source that is fenced"))
         }
+        // The cluster may have been switched off since, and a machine without a battery for its clock
+        // cannot tell for how long.
+        Revision::Within(_) if applied.term.0 != content.term => behind(format!(
+            "the source of {name} has not answered since the last restart or election"
+        )),
         Revision::Within(age_ms_max) if milliseconds(age) >= age_ms_max => {
             behind(format!("{name} may be too far behind its source: over {}", ShownDuration(age)))
         }

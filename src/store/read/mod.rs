@@ -114,6 +114,12 @@ pub fn client(view: &dyn View, name: &Name) -> Result<Option<RegisteredClient>, 
     row.map(|row| client_of(name.clone(), row)).transpose()
 }
 
+/// How long the cluster behind a client may be away without a health condition; 0 for an unknown client.
+pub fn expected_absence_ms(view: &dyn View, client: &str) -> Result<u64, StateError> {
+    let Ok(name) = Name::parse("client", client) else { return Ok(0) };
+    Ok(CLIENTS.get(view, &name)?.map_or(0, |row| row.expected_absence_ms))
+}
+
 fn client_of(name: Name, row: stored::Client) -> Result<RegisteredClient, StateError> {
     row.into_client(name).map_err(|error| StateError::row(Family::Meta, error))
 }

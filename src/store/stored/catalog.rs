@@ -136,6 +136,8 @@ pub struct Freshness {
     pub at: ClusterTime,
     /// An upper bound of its age at that time.
     pub age_ms: u64,
+    /// The Raft term in which it was published.
+    pub term: u64,
 }
 
 impl Settings {

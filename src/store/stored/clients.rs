@@ -13,18 +13,25 @@ pub struct Client {
     /// The grants as text, sorted.
     pub grants: Vec<String>,
     pub disabled: bool,
+    /// How long the mirrors of this client may be silent without a health condition.
+    pub expected_absence_ms: u64,
 }
 
 impl From<&types::RegisteredClient> for Client {
     fn from(client: &types::RegisteredClient) -> Self {
-        Client { key: client.key, grants: client.grants.to_texts(), disabled: client.disabled }
+        Client {
+            key: client.key,
+            grants: client.grants.to_texts(),
+            disabled: client.disabled,
+            expected_absence_ms: 0,
+        }
     }
 }
 
 impl Client {
     /// Converts the row whose key is `name`.
     pub fn into_client(self, name: types::Name) -> Result<types::RegisteredClient, DecodeError> {
-        let Client { key, grants, disabled } = self;
+        let Client { key, grants, disabled, .. } = self;
         let client = types::RegisteredClient::new(name, key, types::Grants::parse(&grants)?);
         Ok(types::RegisteredClient { disabled, ..client })
     }

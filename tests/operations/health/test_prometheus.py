@@ -82,6 +82,7 @@ def test_every_query_of_the_dashboard_returns_data(lab):
     centre.add_voter()
     centre.schedule_backups()
     site.ok("mirror create centre:prod copy")
+    site.ok("mirror create prod centre:pushed")
     prometheus = Prometheus(lab, interval="2s")
     panels = json.loads(DASHBOARD.read_text())["panels"]
     queries = [target["expr"] for panel in panels for target in panel.get("targets", [])]

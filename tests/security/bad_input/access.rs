@@ -33,6 +33,10 @@ fn may(client: &str, method: &Method, namespace: &str) -> bool {
         Access::Anyone | Access::RegisteredKey | Access::Client => true,
         Access::Reader if method.name == "MeasureUsage" && client == "operate" => true,
         Access::Reader => namespace == "a" && permissions.is_some(),
+        // A writer may start only the mirror that an owner has created for it.
+        Access::Writer if method.name == "StartReplication" => {
+            namespace == "a" && permissions == Some(2)
+        }
         Access::Writer => namespace == "a" && permissions >= Some(1),
         Access::Owner => namespace == "a" && permissions == Some(2),
         Access::Operator => client == "operate",

@@ -113,7 +113,12 @@ fn row_examples() -> Vec<(&'static str, Vec<u8>)> {
 
 fn row_examples_of_clients() -> Vec<(&'static str, Vec<u8>)> {
     let text = |text: &str| text.to_owned();
-    let client = Client { key: [7; 32], grants: vec![text("a=own")], disabled: true };
+    let client = Client {
+        key: [7; 32],
+        grants: vec![text("a=own")],
+        disabled: true,
+        expected_absence_ms: 2,
+    };
     let client_name = text("a");
     let action = text("b");
     let object = text("c");

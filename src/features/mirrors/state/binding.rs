@@ -31,6 +31,7 @@ use super::messages::wanted_range::Kind;
 use super::messages::{Member, Page, Replication, SourceCollection, WantedRange};
 use super::quota::register_incoming;
 use super::ranges::want;
+use super::senders::is_beyond_grant;
 
 /// The work charged for a new layer, so that a push cannot create collections faster than a client.
 const NEW_LAYER_COST_BYTES: usize = 256 * KIB;
@@ -84,7 +85,13 @@ fn add_hidden_member(
     tx.work_bytes.add(NEW_LAYER_COST_BYTES);
     let collection_id = CollectionId(collections::new_id(tx)?);
     let id = catalog::first_layer(collection_id);
-    let settings = source.settings.clone().unwrap_or_default();
+    let mut settings = source.settings.clone().unwrap_or_default();
+    if is_beyond_grant(tx, &scope.namespace) {
+        // Otherwise a sender could make what it overwrites unreadable at once.
+        let kept_ms = default_settings().undo_ms;
+        settings.history_ms = replication.is_archive().then_some(kept_ms);
+        settings.undo_ms = None;
+    }
     let mut layer =
         collections::new_layer(tx, collection_id, updated_settings(default_settings(), &settings));
     // The collection has no change feed before its first publication.

@@ -47,6 +47,10 @@ pub fn change_replication(
     let phase = replication.phase();
     match action {
         ReplicationAction::Drop => return drop_replication(tx, scope, replication),
+        ReplicationAction::Pause | ReplicationAction::Resume => {
+            require_pausable(scope, &replication, explained)?;
+            replication.is_paused = action == ReplicationAction::Pause;
+        }
         ReplicationAction::CancelPromotion => {
             replication.set_phase(&phase.cancel_promotion().map_err(explained)?);
             replication.failure = None;
@@ -82,6 +86,23 @@ pub fn change_replication(
     put_replication(tx, scope, replication)
 }
 
+fn require_pausable(
+    scope: &Scope,
+    replication: &Replication,
+    explained: impl Fn(Refusal) -> RequestError,
+) -> Result<(), RequestError> {
+    if replication.phase() != Phase::Mirror {
+        Err(explained(Refusal::WrongPhase))
+    } else if replication.is_pushed_mirror() {
+        Err(refused(format!("the source of {scope} pushes it"), "pause or resume it there"))
+    } else if replication.options.as_ref().is_some_and(|options| options.lag_ms_max > 0) {
+        let message = format!("a pause of {scope} would make its source refuse writes");
+        Err(refused(message, "first create the mirror again, with --max-lag 0s"))
+    } else {
+        Ok(())
+    }
+}
+
 fn drop_replication(
     tx: &mut Transaction<'_>,
     scope: &Scope,
@@ -104,6 +125,8 @@ pub(super) fn enter_phase(
     if next.is_promoted() && !replication.phase().is_promoted() {
         open_epoch(tx, scope, replication)?;
     }
+    // A promotion needs the source.
+    replication.is_paused = false;
     replication.set_phase(next);
     Ok(())
 }

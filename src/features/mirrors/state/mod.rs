@@ -59,7 +59,10 @@ use crate::tables::{REMOTES, REPLICATIONS};
 
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};
 pub use senders::writers_of;
-pub use source::{Preparation, is_idle, prepare, read_pages, read_pushed_pages, restrict_to_push};
+pub use source::{
+    Preparation, is_idle, prepare, read_pages, read_pushed_pages, require_own_slot,
+    restrict_to_push,
+};
 pub use status::{
     active_replications, following_request, is_disconnection, is_same_request, list_remotes,
     list_replications, may_answer_ahead, next_request, remote, request_after, step_of_copy,
@@ -69,6 +72,8 @@ pub use upload::UploadPages;
 const REMOTES_MAX: usize = 1_000;
 /// Size of the stored state of a replication.
 const REPLICATION_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// The work for each byte of that state: it is decoded, encoded and written, in many small fields.
+const ROW_WORK_FACTOR: usize = 16;
 
 pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replication>, StateError> {
     REPLICATIONS.get(view, scope)
@@ -77,8 +82,8 @@ pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replica
 /// Writes a replication, and what the store must know of it.
 pub fn store_replication(tx: &mut Transaction<'_>, scope: &Scope, replication: &Replication) {
     let content = replication.published_in_epoch().map(|published| {
-        let Published { source_index, at_ms, age_ms, .. } = published;
-        Freshness { source_index, at: ClusterTime::from_millis(at_ms), age_ms }
+        let Published { source_index, at_ms, age_ms, term, .. } = published;
+        Freshness { source_index, at: ClusterTime::from_millis(at_ms), age_ms, term }
     });
     let upstream = Upstream {
         is_read_only: replication.is_read_only(),
@@ -154,7 +159,7 @@ impl Replication {
     /// Whether the replication still has requests for its source: for records, or for a fence.
     fn is_active(&self) -> bool {
         let phase = self.phase();
-        (phase.is_receiving() && !self.has_diverged()) || phase.is_fencing()
+        (phase.is_receiving() && !self.has_diverged() && !self.is_paused) || phase.is_fencing()
     }
 
     /// Whether the source has turned out to have a diverged history. The replication then stops
@@ -236,13 +241,16 @@ fn remove_remote(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestErr
     // This fails if there is no such remote.
     remote(tx, name.as_str())?;
     let scope_if_needing_remote = |scope, replication: Replication| {
-        (replication.is_active() && replication.remote() == name.as_str()).then_some(scope)
+        let will_call = replication.is_active() || replication.is_paused;
+        (will_call && replication.remote() == name.as_str()).then_some(scope)
     };
     if let Some(scope) = select_replications(tx, None, scope_if_needing_remote)?.first() {
         return Err(refused(format!("{scope} needs the remote {name}"), ""));
     }
-    let pushed = pushed_mirrors(tx)?;
-    if let Some((target, _)) = pushed.iter().find(|(target, _)| target.remote == *name) {
+    let pushed = pushes::all_pushes(tx)?;
+    if let Some((target, _)) =
+        pushed.iter().find(|(target, row)| row.is_mirror() && target.remote == *name)
+    {
         return Err(refused(format!("the mirror {target} needs the remote {name}"), ""));
     }
     REMOTES.delete(tx, name);
@@ -321,6 +329,9 @@ fn replication_at(
     step: Index,
 ) -> Result<Replication, RequestError> {
     let replication = require_replication(tx, scope)?;
+    // The sender of a push decides how large the row is.
+    tx.work_bytes.add(replication.encoded_len() * ROW_WORK_FACTOR);
+    replication.require_feeder(tx, scope)?;
     // The leader fetches the pages of a remote. A client may only send the pages of a push.
     let is_client_posing_as_remote = tx.client.is_some() && !replication.remote().is_empty();
     if replication.step != step || !replication.is_active() || is_client_posing_as_remote {

@@ -32,8 +32,9 @@ use super::members::release_member;
 use super::messages::wanted_range::Kind;
 use super::messages::{Member, Page, Published, Replication};
 use super::quota::{require_quota_to_publish, unregister_incoming};
-use super::receive::{is_beyond_grant, name_beside};
+use super::receive::name_beside;
 use super::reservations::move_replication;
+use super::senders::is_beyond_grant;
 
 /// A mirror compares itself with its source this often.
 const VERIFY_INTERVAL: Duration = Duration::from_hours(24);
@@ -202,7 +203,9 @@ fn keep_tagged(
             format!("clone what you need into another namespace, then pass --overwrite {id}");
         return Err(refusal.hint(hint).into());
     }
-    let kept = name_beside(tx, &Scope::from(&scope.namespace), "dropped")?;
+    let suffixes = ["dropped".to_owned(), format!("dropped-{}", tx.index())];
+    let kept = name_beside(tx, &Scope::from(&scope.namespace), &suffixes)
+        .ok_or_else(|| refusal.clone())?;
     if is_beyond_grant(tx, &kept.namespace) {
         let hint = "clone what you need into another namespace, then drop the tags";
         return Err(refusal.hint(hint).into());
@@ -231,6 +234,7 @@ pub(super) fn note_published(
         source_index: page.index,
         source_unix_ms: page.unix_ms,
         source_ms: page.source_ms,
+        term: tx.state.applied.term.0,
     });
     replication.is_current = true;
     let is_verification_due = replication.verified_ms == 0

@@ -73,7 +73,8 @@ pub fn push_row(
 
 /// The mirrors to which the leader pushes, each with its `started_index`.
 pub fn pushed_mirrors(view: &dyn View) -> Result<Vec<(PushTarget, Index)>, StateError> {
-    let mirrors = all_pushes(view)?.into_iter().filter(|(_, row)| row.is_mirror());
+    let mirrors =
+        all_pushes(view)?.into_iter().filter(|(_, row)| row.is_mirror() && !row.is_paused);
     Ok(mirrors.map(|(target, row)| (target, row.started_index)).collect())
 }
 
@@ -103,8 +104,15 @@ fn find_push(view: &dyn View, target: &PushTarget) -> Result<Option<PushRow>, St
     PUSHES.get(view, target)
 }
 
+fn require_push(view: &dyn View, target: &PushTarget) -> Result<PushRow, RequestError> {
+    find_push(view, target)?.ok_or_else(|| {
+        let message = format!("this cluster pushes nothing to {target}");
+        Failure::new(Code::ReplicationNotFound, message).into()
+    })
+}
+
 impl PushRow {
-    fn is_mirror(&self) -> bool {
+    pub(super) fn is_mirror(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.mirror)
     }
 
@@ -114,6 +122,7 @@ impl PushRow {
 
     fn state(&self, silence: Duration) -> ReplicationState {
         match self.failure.clone().map(failure_from_proto) {
+            _ if self.is_paused => ReplicationState::Paused,
             Some(failure) if failure.retry == Retry::Never && !self.is_mirror() => {
                 ReplicationState::Failed
             }
@@ -156,6 +165,8 @@ impl PushRow {
             age_ms,
             lag_ms,
             lag_entries,
+            silence_ms: milliseconds(silence),
+            pushed_by: String::new(),
             ..replication
         }
     }
@@ -234,11 +245,25 @@ pub fn report_push(
     Ok(())
 }
 
+/// Pauses or resumes a mirror. Its slot and its hold stay, so it continues where it has stopped.
+pub fn pause_push(
+    tx: &mut Transaction<'_>,
+    target: &PushTarget,
+    is_paused: bool,
+) -> Result<(), RequestError> {
+    let row = require_push(tx, target)?;
+    if !row.is_mirror() {
+        return Err(refused(
+            format!("{target} is not a mirror"),
+            "interrupt `ratoon push` instead",
+        ));
+    }
+    PUSHES.put(tx, target, &PushRow { is_paused, ..row });
+    Ok(())
+}
+
 pub fn drop_push(tx: &mut Transaction<'_>, target: &PushTarget) -> Result<(), RequestError> {
-    let Some(row) = find_push(tx, target)? else {
-        let message = format!("this cluster pushes nothing to {target}");
-        return Err(Failure::new(Code::ReplicationNotFound, message).into());
-    };
+    let row = require_push(tx, target)?;
     let source: Scope = row.source().parse()?;
     slots::remove_slot(tx, source.with_name(target.slot()));
     PUSHES.delete(tx, target);

@@ -30,7 +30,7 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::Epoch;
 use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
 use ratoon_model::types::{
-    CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure, Name, Permission,
+    CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure, NAME_BYTES_MAX, Name,
     Revision, Scope, SettingsChange, UnixTime, validate_content_type, validate_key, validate_value,
 };
 use ratoon_store::catalog;
@@ -49,6 +49,7 @@ use super::messages::{Page, Replication, SourceCollection, WantedRange};
 use super::phase::Phase;
 use super::publish::{keep_returning_records, note_published, publish};
 use super::ranges::{ClockOffset, LineageTime, page_size, want};
+use super::senders::is_beyond_grant;
 use super::source::catalog_hash;
 use super::staging::{Layers, compare_sums, stage_rows, want_own_changes};
 
@@ -59,6 +60,10 @@ const WANTED_BYTES_MAX: usize = 128 * KIB;
 const INVALIDATED_RANGES_MAX: usize = 256;
 /// The work of comparing two ranges.
 const COMPARISON_COST_BYTES: usize = 4;
+/// The names for clones of lost writes. They are few, because the source decides when one is made.
+const LOST_SUFFIXES: [&str; 3] = ["lost", "lost-2", "lost-3"];
+/// No index, time or size of a real cluster is larger, and sums of such numbers cannot overflow.
+const NUMBER_MAX: u64 = 1 << 53;
 
 /// Validates the rows, catalog and ranges of a page. The page comes from another cluster, so
 /// nothing in it is trusted.
@@ -106,7 +111,10 @@ fn is_valid_range(range: &WantedRange) -> bool {
 }
 
 fn is_within_limits(page: &Page) -> bool {
-    page.lineage.len() <= EPOCHS_MAX
+    let times = [page.index, page.unix_ms, page.source_ms, page.read_ms, page.last_fence];
+    let sizes = [page.source_records, page.source_bytes, page.source_file_bytes];
+    times.iter().chain(&sizes).all(|number| *number <= NUMBER_MAX)
+        && page.lineage.len() <= EPOCHS_MAX
         && page.locks.len() <= REPLICATION_COLLECTIONS_MAX
         && page.lineage.iter().all(|epoch| epoch.cluster.len() <= size_of::<ClusterId>())
         && page.cursor.as_ref().is_none_or(|cursor| cursor.key.len() <= SCAN_BOUND_BYTES_MAX)
@@ -360,41 +368,35 @@ fn fail_back_by_feeds(
     Ok(())
 }
 
-/// The first name like `SCOPE.SUFFIX` that is valid and not in use.
+/// The first name like `SCOPE.SUFFIX` that is not in use. A long name is shortened for its suffix.
 pub(super) fn name_beside(
     tx: &Transaction<'_>,
     scope: &Scope,
-    suffix: &str,
-) -> Result<Scope, Failure> {
-    let if_free = |text: String| {
-        let name = Name::parse("clone", &text).ok()?;
-        let lost = match scope.name {
+    suffixes: &[impl AsRef<str>],
+) -> Option<Scope> {
+    let name = scope.name.as_ref().unwrap_or(&scope.namespace).as_str();
+    let beside = |suffix: &str| {
+        let name = &name[..name.len().min(NAME_BYTES_MAX - 1 - suffix.len())];
+        let name = Name::parse("clone", &format!("{name}.{suffix}")).ok()?;
+        Some(match scope.name {
             Some(_) => Scope::from(&scope.with_name(name)),
             None => Scope::from(&name),
-        };
-        let is_free = catalog::scope_id(tx, &lost).is_err();
-        is_free.then_some(lost)
+        })
     };
-    let name = scope.name.as_ref().unwrap_or(&scope.namespace);
-    let index = tx.index();
-    let names = [
-        format!("{name}.{suffix}"),
-        format!("{name}.{suffix}-{index}"),
-        format!("{suffix}-{index}"),
-    ];
-    let lost = names.into_iter().find_map(if_free);
-    lost.ok_or_else(|| Failure::new(Code::AlreadyExists, "no name is free for a clone"))
-}
-
-/// Whether the page was pushed by a client that does not own this namespace.
-pub(super) fn is_beyond_grant(tx: &Transaction<'_>, namespace: &Name) -> bool {
-    tx.client.as_ref().is_some_and(|sender| sender.require(namespace, Permission::Own).is_err())
+    let mut names = suffixes.iter().filter_map(|suffix| beside(suffix.as_ref()));
+    names.find(|name| catalog::scope_id(tx, name).is_err())
 }
 
 /// Clones a scope whose last writes the new source lacks, so that an operator can recover them.
 fn clone_lost(tx: &mut Transaction<'_>, scope: &Scope) -> Result<Scope, RequestError> {
-    let lost = name_beside(tx, scope, "lost")?;
-    if is_beyond_grant(tx, &lost.namespace) {
+    let Some(lost) = name_beside(tx, scope, &LOST_SUFFIXES) else {
+        let message = format!(
+            "the source of {scope} has lost writes again, and no name is free for their clone"
+        );
+        let hint = format!("drop or rename {scope}.lost");
+        return Err(Failure::new(Code::HasDependants, message).hint(hint).into());
+    };
+    if lost.namespace != scope.namespace && is_beyond_grant(tx, &lost.namespace) {
         let id = catalog::scope_id(tx, scope)?;
         let message = format!("{scope} has writes that its source has lost");
         let hint = format!("clone it to keep them, then start again with --overwrite {id}");

@@ -34,7 +34,8 @@ use ratoon_model::proto::revision_from;
 use ratoon_model::proto::v1::StartReplicationRequest;
 use ratoon_model::proto::v1::event::Kind as Event;
 use ratoon_model::types::{
-    ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Scope, SetSlot,
+    ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Permission,
+    RegisteredClient, Scope, SetSlot,
 };
 use ratoon_store::error::RequestError;
 use ratoon_store::read::ScanBudget;
@@ -131,6 +132,32 @@ pub fn prepare(
         commands.extend(slot_commands(view, request, scope, name, now)?);
     }
     Ok(commands)
+}
+
+/// Refuses a mirror whose slot belongs to another client. A slot is named after the id of its cluster, so
+/// the two are copies of one disk, and nothing here would show the lag of the second. An owner may take
+/// the slot over.
+pub fn require_own_slot(
+    view: &dyn View,
+    request: &PageRequest,
+    client: &RegisteredClient,
+) -> Result<(), RequestError> {
+    let scope: Scope = request.scope.parse()?;
+    let name = Name::parse("slot", &request.slot)?;
+    let slot = SLOTS.get(view, &scope.with_name(name.clone()))?;
+    let is_foreign =
+        slot.is_some_and(|slot| !["", client.name.as_str()].contains(&slot.client.as_str()));
+    if !request.is_mirror
+        || !is_foreign
+        || client.require(&scope.namespace, Permission::Own).is_ok()
+    {
+        return Ok(());
+    }
+
+    let message = format!("another client already mirrors {scope} from a cluster with the same id");
+    let hint = "if this machine is a copy of another, empty its data directory, and run `ratoon init`; \
+                if it only has a new client, disable the old one at the source";
+    Err(refused(message, hint))
 }
 
 /// The commands that create or move the receiver's slot. There are none if it was moved recently.

@@ -45,11 +45,13 @@ pub fn start_replication(
         status::remote(tx, &options.remote)?;
     }
     let mut replication = find_replication(tx, scope)?.unwrap_or_default();
+    let options = &replication.admit_start(tx, scope, options.clone())?;
     let is_foreign = replication.is_foreign_start(options);
     let old = replication.options.replace(options.clone()).unwrap_or_default();
     let is_same_source = old.source == options.source && old.revision == options.revision;
     let has_diverged = replication.has_diverged() && is_same_source && old.remote == options.remote;
     replication.failure = None;
+    replication.is_paused = false;
     replication.contact_ms = tx.time().assumed.as_millis();
 
     let phase = replication.phase();

@@ -250,6 +250,9 @@ pub(super) fn state(replication: &Replication, now: CommitTime) -> ReplicationSt
 }
 
 fn receiving_state(replication: &Replication, now: CommitTime) -> ReplicationState {
+    if replication.is_paused && !replication.has_diverged() {
+        return ReplicationState::Paused;
+    }
     if let Some(failure) = &replication.failure {
         return match Code::parse(&failure.code).unwrap_or(Code::Internal) {
             Code::Diverged => ReplicationState::Diverged,
@@ -320,6 +323,8 @@ fn describe(
         is_mirror: replication.phase().is_mirror(),
         age_ms: replication.published.map_or(0, |published| milliseconds(published.age_at(now))),
         lag_ms_max: options.lag_ms_max,
+        pushed_by: replication.pushed_by().to_owned(),
+        silence_ms: milliseconds(age(replication.contact_ms, now)),
         awaited: if replication.phase().is_receiving() { replication.awaited } else { None },
     })
 }

@@ -4,6 +4,7 @@
 mod failures;
 mod pushed_mirrors;
 mod reports;
+mod sites;
 mod state;
 mod without_files;
 

@@ -12,11 +12,11 @@ use super::*;
 /// The longest time for which a stall may go unnoticed.
 const MINUTE_MS: u64 = 60_000;
 
-fn archive() -> v1::StartReplicationRequest {
+pub fn archive() -> v1::StartReplicationRequest {
     v1::StartReplicationRequest { keep_deleted: true, ..mirror_of("") }
 }
 
-fn start_push(options: v1::StartReplicationRequest) -> v1::StartPushRequest {
+pub fn start_push(options: v1::StartReplicationRequest) -> v1::StartPushRequest {
     v1::StartPushRequest {
         remote: "receiver".into(),
         replication: Some(options),
@@ -24,7 +24,7 @@ fn start_push(options: v1::StartReplicationRequest) -> v1::StartPushRequest {
     }
 }
 
-fn following(options: v1::StartReplicationRequest) -> (Cluster, Cluster) {
+pub fn following(options: v1::StartReplicationRequest) -> (Cluster, Cluster) {
     let (site, centre) = pair();
     site.run(start_push(options)).unwrap();
     site.until(|| site.pushed().state() == ReplicationState::Following);
@@ -32,7 +32,7 @@ fn following(options: v1::StartReplicationRequest) -> (Cluster, Cluster) {
 }
 
 /// A cluster that pushes to a centre.
-trait Site {
+pub trait Site {
     fn pushed(&self) -> v1::Replication;
 
     fn go_offline(&mut self);

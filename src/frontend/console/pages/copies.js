@@ -63,9 +63,10 @@ function replicationTable(title, replications) {
     ]);
 }
 
-function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, without_files, is_mirror }) {
+function linkNotes({ failure, awaited, fencing, verifying, lost, keep_deleted, without_files, is_mirror, pushed_by }) {
     const notes = [
         failure?.message,
+        pushed_by && `pushed by ${pushed_by}`,
         is_mirror && keep_deleted && "keeps deleted records",
         without_files && "leaves files out",
         awaited && `${format.size(awaited.arrived_bytes)} of the next ${format.size(awaited.bytes)} have arrived`,

@@ -169,7 +169,7 @@ async fn a_snapshot_arrives_whole_over_the_bulk_channel() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_file_of_the_live_state_is_reused_only_if_its_content_is_equal() {
+async fn a_table_file_of_the_live_state_is_reused_where_its_content_is_equal() {
     let founder = founder(5);
     for is_equal in [true, false] {
         let source = Source::start(&founder, 1, 2 * MIB);
@@ -186,7 +186,8 @@ async fn a_table_file_of_the_live_state_is_reused_only_if_its_content_is_equal()
         assert!(fs::read(parts.join("000012.sst")).unwrap() == source.content);
         assert!(fs::read(live.join("000012.sst")).unwrap() == own);
         sink.until(|status| status.state == TransferState::Durable).await;
-        let expected = if is_equal { own.len() as u64 } else { 0 };
+        let differing_block = if is_equal { 0 } else { 4_096 };
+        let expected = own.len() as u64 - differing_block;
         assert_eq!(sink.receiver.status().unwrap().reused_bytes, expected);
     }
 }

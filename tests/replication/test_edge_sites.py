@@ -1,0 +1,106 @@
+"""A site on the usual box: with any clock, offline, behind a proxy, and stolen."""
+
+import select
+import socket
+import socketserver
+import threading
+import time
+
+from nodes import COLLECTION, host_and_port, wait_for
+
+
+def test_a_site_that_boots_in_1970_serves_its_clients(lab):
+    site = lab.cluster()
+    site.nodes[0].restart_after(100 - int(time.time()))
+    site.ok(f"put {COLLECTION} sale tea")
+
+    site.nodes[0].faults.set(clock_seconds=0)
+    assert site.ok(f"get {COLLECTION} sale").strip() == "tea"
+
+
+def test_after_a_start_no_read_is_fresh_until_the_source_answers(lab):
+    centre, site, relay = lab.centre_and_site()
+    centre.ok(f"put {COLLECTION} tea 3.50")
+    site.ok(f"mirror create centre:{COLLECTION} prod/prices")
+    fresh_read = "get prod/prices@within=1h tea"
+    site.ok(fresh_read)
+
+    # Its clock shows no gap, as on a box that saves the time when it stops.
+    relay.set_cut(True)
+    site.nodes[0].restart_after(0)
+    refused = site.run(f"{fresh_read} --timeout 2s")
+    assert refused.returncode != 0 and "has not answered since" in refused.stderr
+    site.ok("get prod/prices tea")
+
+    relay.set_cut(False)
+    wait_for("a fresh read", lambda: site.run(fresh_read).returncode == 0)
+
+
+def test_the_key_of_a_site_feeds_its_archive_and_cannot_harm_it(lab):
+    centre, site, _ = lab.centre_and_site()
+    centre.ok("client set site --grant prod=write")
+    push = f"mirror create {COLLECTION} centre:prod/sales --keep-deleted"
+    assert "--pushed-by site" in site.run(push).stderr
+
+    centre.ok(f"mirror create {COLLECTION} prod/sales --keep-deleted --pushed-by site")
+    site.ok(push)
+    site.put_file(100_000)
+    site.ok(f"delete {COLLECTION} file")
+    wait_for("the file", lambda: centre.run("get prod/sales file --json").returncode == 0)
+    assert "pushed by site" in centre.ok("mirror list")
+
+    stolen = centre.directory / "site.toml"
+    for command in (
+        "mirror drop prod/sales --force",
+        "mirror fence prod/sales",
+        "collection drop prod/sales --purge",
+        "collection set prod/sales --history 0s",
+        "delete prod/sales file",
+        "delete prod/sales --all",
+        "namespace drop prod",
+    ):
+        refused = centre.run(f"{command} --profile", stolen)
+        assert "lacks the grant" in refused.stderr or "read-only" in refused.stderr, refused
+    centre.ok("get prod/sales file --json")
+
+
+def test_a_pushed_mirror_is_paused_at_its_source(lab):
+    centre, site, _ = lab.centre_and_site()
+    site.ok(f"mirror create {COLLECTION} centre:prod/sales")
+    site.ok("mirror pause centre:prod/sales")
+    assert "paused" in site.ok("mirror list")
+
+    site.ok(f"put {COLLECTION} sale tea")
+    site.ok("mirror resume centre:prod/sales")
+    wait_for("the sale", lambda: centre.run("get prod/sales sale").returncode == 0)
+
+
+def test_mirrors_use_the_proxy_of_their_node(lab):
+    centre = lab.cluster(name="centre")
+    heads = []
+
+    class Tunnel(socketserver.BaseRequestHandler):
+        def handle(self):
+            heads.append(self.request.recv(4096).decode())
+            with socket.create_connection(host_and_port(centre.nodes[0].api)) as far:
+                self.request.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
+                other = {self.request: far, far: self.request}
+                while data := (ready := select.select(list(other), [], [])[0][0]).recv(65536):
+                    other[ready].sendall(data)
+
+    proxy = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel)
+    proxy.daemon_threads = True
+    threading.Thread(target=proxy.serve_forever, daemon=True).start()
+    lab.cleanup.callback(proxy.shutdown)
+
+    lab.environment |= {"HTTPS_PROXY": f"http://shop:secret@127.0.0.1:{proxy.server_address[1]}"}
+    site = lab.cluster(name="site")
+    profile = centre.directory / "site.toml"
+    centre.ok("client create site --grant prod=read --output", profile)
+    # Only the proxy knows this name.
+    site.ok("remote add centre --via centre.invalid:443", profile)
+
+    centre.ok(f"put {COLLECTION} tea 3.50")
+    site.ok(f"mirror create centre:{COLLECTION} prod/prices")
+    site.ok("get prod/prices tea")
+    assert heads[0].startswith("CONNECT centre.invalid:443 ") and "Basic c2hvcDpzZWNyZXQ=" in heads[0]
