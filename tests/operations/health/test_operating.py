@@ -122,7 +122,15 @@ def test_a_leader_with_a_slow_disk_reports_it_and_hands_over(lab):
     cluster = lab.cluster(3, settings={"log.slow_request_ms": 400})
     slow = cluster.leader()
     slow.faults.set(sync_ms=500)
-    wait_for("the slow disk", lambda: cluster.try_put("key") and "a slow request" in slow.log.read_text())
+
+    def has_a_slow_request() -> bool:
+        # On a busy machine, another node may have been elected meanwhile.
+        if cluster.leader() is not slow:
+            cluster.ok(f"node transfer-leader {slow.id}")
+        cluster.try_put("key")
+        return "a slow request" in slow.log.read_text()
+
+    wait_for("the slow disk", has_a_slow_request)
     before = puts_per_second(cluster)
     with cluster.writing():
         wait_for("another leader", lambda: cluster.leader() is not slow)
