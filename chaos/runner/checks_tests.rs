@@ -230,18 +230,12 @@ fn an_unfinished_transfer_and_a_failed_one_without_a_successor_are_found() {
 const RESENT: &str = "resent bytes are bounded";
 
 #[test]
-fn only_a_pull_of_key_ranges_may_get_bytes_twice_without_a_fault() {
-    for (is_by_ranges, resent_bytes, expected) in
-        [(false, 1, &[RESENT][..]), (true, 1, &[]), (true, RESENT_BYTES_MAX + 1, &[RESENT])]
+fn a_pull_of_key_ranges_may_resend_as_much_as_one_more_fault_costs() {
+    for (is_by_ranges, faults, expected) in
+        [(false, 2, &[RESENT][..]), (true, 2, &[]), (true, 3, &[RESENT])]
     {
-        let pull = Transfer {
-            is_by_ranges,
-            resent_bytes,
-            faults: 0,
-            resumes: 0,
-            has_other_payload: true,
-            ..installed()
-        };
+        let resent_bytes = faults * RESENT_BYTES_MAX;
+        let pull = Transfer { is_by_ranges, resent_bytes, has_other_payload: true, ..installed() };
         breaks(|observations| observations.transfers[0] = pull, expected);
     }
 }

@@ -60,7 +60,7 @@ def test_the_key_of_a_site_feeds_its_archive_and_cannot_harm_it(lab):
         "namespace drop prod",
     ):
         refused = centre.run(f"{command} --profile", stolen)
-        assert "lacks the grant" in refused.stderr or "read-only" in refused.stderr, refused
+        assert "lacks the grant" in refused.stderr or "is a mirror" in refused.stderr, refused
     centre.ok("get prod/sales file --json")
 
 
