@@ -81,7 +81,7 @@ impl<V: std::fmt::Debug> std::fmt::Debug for SnapshotRequest<V> {
 pub enum SnapshotReply<V> {
     /// The follower is still pulling.
     Pulling,
-    /// The follower has installed the snapshot, or knows a newer leader. This is its vote.
+    /// The follower has installed the snapshot, is already past it, or knows a newer leader. This is its vote.
     Done(V),
     /// The follower cannot get this snapshot, for this reason.
     Failed(String),
@@ -149,10 +149,10 @@ where
 }
 
 /// Starts or continues the pull for a request. Returns the snapshot with its metadata once it is there,
-/// and otherwise the reply. `known` is the follower's vote.
+/// and otherwise the reply. `known` is the follower's vote, and `applied` its last applied index.
 async fn pull<V: PartialOrd + Clone, M: DeserializeOwned>(
     transfers: &Transfers,
-    known: V,
+    (known, applied): (V, u64),
     request: &SnapshotRequest<V>,
 ) -> Result<(M, Snapshot), SnapshotReply<V>> {
     // Otherwise a deposed leader and its successor would keep replacing each other's pull.
@@ -162,6 +162,12 @@ async fn pull<V: PartialOrd + Clone, M: DeserializeOwned>(
 
     let failed = |error: &dyn std::error::Error| SnapshotReply::Failed(error.to_string());
     let offer = Offer::decode(&request.offer).map_err(|error| failed(&error))?;
+    // Delayed entries have overtaken the snapshot. Its pull would be cancelled, but openraft sends no
+    // more entries until it is done.
+    if offer.index() < applied {
+        return Err(SnapshotReply::Done(known));
+    }
+
     match timeout(ROUND, transfers.pull(offer)).await {
         Err(_) | Ok(Err(PullError::Superseded)) => Err(SnapshotReply::Pulling),
         Ok(Err(error)) => Err(failed(&error)),

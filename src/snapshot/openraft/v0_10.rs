@@ -76,7 +76,8 @@ where
     C: RaftTypeConfig<Vote: PartialOrd>,
     SM: RaftStateMachine<C, SnapshotData = Snapshot>,
 {
-    let known = raft.metrics().borrow_watched().vote.clone();
+    let metrics = raft.metrics().borrow_watched().clone();
+    let known = (metrics.vote, metrics.last_applied.map_or(0, |id| id.index()));
     let snapshot = match super::pull(transfers, known, &request).await {
         Ok((meta, snapshot)) => openraft::Snapshot { meta, snapshot },
         Err(reply) => return Ok(reply),

@@ -75,7 +75,8 @@ pub async fn receive<C>(
 where
     C: RaftTypeConfig<SnapshotData = Snapshot>,
 {
-    let known = raft.metrics().borrow().vote.clone();
+    let metrics = raft.metrics().borrow().clone();
+    let known = (metrics.vote, metrics.last_applied.map_or(0, |id| id.index));
     let snapshot = match super::pull(transfers, known, &request).await {
         Ok((meta, snapshot)) => openraft::Snapshot { meta, snapshot: Box::new(snapshot) },
         Err(reply) => return Ok(reply),

@@ -58,6 +58,11 @@ fn openraft_0_10() {
     run_seeds::<openraft::v0_10::Openraft>();
 }
 
+#[test]
+fn a_follower_whose_log_overtakes_an_offer_catches_up() {
+    run::<openraft::v0_10::Openraft>(914);
+}
+
 /// Exact replay is not guaranteed: tokio wakes the receivers of a `watch` channel, and polls the
 /// branches of a `select!` in openraft 0.9, in an order for which it takes no seed.
 #[test]
