@@ -284,7 +284,8 @@ impl Cluster {
             run_bytes_min: settings.run_bytes,
             run_bytes_max: settings.run_bytes,
             // The files here are so small that only small blocks are ever searched for.
-            block_bytes: [16, 64, 4096][seed as usize % 3],
+            // A node keeps its size across restarts, as it does outside the simulation.
+            block_bytes: [16, 64, 4096][node.0 as usize % 3],
             ..ratoon_model::manifest::receiver_options(node, self.id, seed)
         };
         let last = self.machine(node).disk.staging.last.clone();
