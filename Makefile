@@ -161,7 +161,9 @@ package-test: package
 	@.ci/prepare package-test
 	tests/operations/packages/run $(PACKAGING) $(ARGS)
 
+# raft needs protoc for its `prost-codec`.
 library-package:
+	@.ci/prepare protoc
 	tests/operations/packages/library "$(TARGET)"
 
 deploy-test: binary
