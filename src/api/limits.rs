@@ -105,6 +105,10 @@ pub const REPLICATION_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
 pub const EPOCHS_MAX: usize = 10_000;
 /// An idle source sends a mirror a heartbeat after this time.
 pub const REPLICATION_HEARTBEAT: Duration = Duration::from_secs(1);
+/// The heartbeat of idle mirrors, unless their remote has another.
+pub const IDLE_HEARTBEAT_DEFAULT: Duration = Duration::from_secs(5);
+/// The longest heartbeat of a remote. The shortest is [`REPLICATION_HEARTBEAT`].
+pub const IDLE_HEARTBEAT_MAX: Duration = Duration::from_mins(10);
 /// The pages of one response to another cluster. One more record may exceed it.
 pub const PAGES_BYTES_MAX: usize = 2 * MIB;
 /// Size of the pages of one response after packing, including the largest record and catalog.

@@ -79,6 +79,10 @@ pub enum RemoteVerb {
         /// endpoints.
         #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse::endpoint)]
         via: Vec<String>,
+        /// How often idle mirrors confirm that nothing has changed, from 1s to 10m. A longer one
+        /// saves traffic, and notices a broken link later.
+        #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
+        heartbeat: Duration,
         /// Replace the profile of an existing remote. Replication with it continues.
         #[arg(long)]
         replace: bool,
@@ -167,12 +171,16 @@ pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliEr
         client.call(v1::SetRemoteRequest { remote, resume, ..Default::default() })
     };
     let (response, shown) = match verb {
-        RemoteVerb::Add { name, file, via, replace } => {
+        RemoteVerb::Add { name, file, via, heartbeat, replace } => {
             let profile = Profile::read(&file)?;
             let profile =
                 if via.is_empty() { profile } else { Profile { endpoints: via, ..profile } };
-            let index = client.set_remote(&name, &profile, replace).await?;
-            (v1::SetRemoteResponse { index }, format!("added remote {name}"))
+            // Fails if the profile is unusable.
+            Client::connect(&profile)?;
+            let heartbeat_ms = parse::milliseconds(heartbeat);
+            let remote = Some(v1::Remote { heartbeat_ms, ..profile.to_remote(&name) });
+            let request = v1::SetRemoteRequest { remote, replace, ..Default::default() };
+            (client.call(request).await?, format!("added remote {name}"))
         }
         RemoteVerb::Drop { name } => {
             (change(&name, false).await?, format!("dropped remote {name}"))

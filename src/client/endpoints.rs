@@ -29,6 +29,14 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAM_WINDOW_BYTES: u32 = limits::CLIENT_STREAM_WINDOW_BYTES as u32;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 
+/// How a client connects.
+#[derive(Default)]
+pub(super) struct Route {
+    pub(super) proxies: Proxies,
+    /// How long a healthy connection may be silent during a call.
+    pub(super) silence: Duration,
+}
+
 pub(super) struct Endpoints {
     list: Mutex<List>,
     pub(super) credentials: Arc<Credentials>,
@@ -60,7 +68,7 @@ impl Choice {
         Ok(Choice {
             position,
             address: address.into(),
-            channel: channel(&profile, address, &credentials.proxies)?,
+            channel: channel(&profile, address, &credentials.route)?,
             multiplexer: Arc::default(),
             profile,
         })
@@ -173,7 +181,7 @@ impl List {
     }
 }
 
-fn channel(profile: &Profile, address: &str, proxies: &Proxies) -> Result<Channel, Failure> {
+fn channel(profile: &Profile, address: &str, route: &Route) -> Result<Channel, Failure> {
     let invalid = |problem: String| {
         Failure::new(Code::InvalidArgument, problem)
             .hint("endpoints are host:port, for example 10.0.0.1:7402")
@@ -195,9 +203,9 @@ fn channel(profile: &Profile, address: &str, proxies: &Proxies) -> Result<Channe
     let endpoint = endpoint.tls_config_with_verifier(tls, Arc::new(verifier));
     let endpoint = endpoint.map_err(|error| unusable(&causes(&error)))?;
     Ok(endpoint
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL + route.silence)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .connect_with_connector_lazy(Connector::new(CONNECT_TIMEOUT, proxies.clone())))
+        .connect_with_connector_lazy(Connector::new(CONNECT_TIMEOUT, route.proxies.clone())))
 }

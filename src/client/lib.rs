@@ -257,7 +257,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use self::endpoints::Endpoints;
+use self::endpoints::{Endpoints, Route};
 use self::put_groups::PutGroups;
 use self::renewal::Credentials;
 use self::session::Sessions;
@@ -372,22 +372,24 @@ impl Client {
 
     /// Like [`connect`](Client::connect), with explicit options.
     pub fn connect_with(profile: &Profile, options: ClientOptions) -> Result<Client, Failure> {
-        Client::connect_by(profile, options, Proxies::default())
+        Client::connect_by(profile, options, Route::default())
     }
 
     /// Like [`connect`](Client::connect), through the proxy that `HTTPS_PROXY` and `NO_PROXY` choose.
     /// Nodes call other clusters this way. Other clients are usually in the network of their cluster.
+    /// The client sends no pings while a call has waited for less than `silence`.
     #[doc(hidden)]
-    pub fn connect_to_remote(profile: &Profile) -> Result<Client, Failure> {
-        Client::connect_by(profile, ClientOptions::default(), Proxies::from_environment())
+    pub fn connect_to_remote(profile: &Profile, silence: Duration) -> Result<Client, Failure> {
+        let route = Route { proxies: Proxies::from_environment(), silence };
+        Client::connect_by(profile, ClientOptions::default(), route)
     }
 
     fn connect_by(
         profile: &Profile,
         options: ClientOptions,
-        proxies: Proxies,
+        route: Route,
     ) -> Result<Client, Failure> {
-        let credentials = Arc::new(Credentials::new(profile, proxies));
+        let credentials = Arc::new(Credentials::new(profile, route));
         let endpoints = Arc::new(Endpoints::new(credentials, &profile.endpoints)?);
         let sessions = Arc::new(Sessions::new(options.writes_max));
         Ok(Client {

@@ -15,7 +15,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::Client;
-use super::call::missing;
+use super::call::{Kind, Times, missing};
+use super::endpoints::Choice;
 use super::rpc;
 use super::transfer::{
     Interruption, REOPEN_PAUSE, RESEND_PAUSE, Remainder, Retries, Transfer, finish, next,
@@ -140,6 +141,18 @@ impl PageReader {
 }
 
 impl Client {
+    /// Makes the long poll of idle mirrors. It is retried only while it fails soon.
+    #[doc(hidden)]
+    pub async fn heartbeat(
+        &self,
+        request: v1::HeartbeatRequest,
+    ) -> Result<v1::HeartbeatResponse, Failure> {
+        let patience = self.options.timeout;
+        let times = Times::slow(patience, Duration::from_millis(request.wait_ms) + patience);
+        let send = |choice: Choice, request| rpc::unary(choice.channel, request);
+        self.call_within(Kind::Read, request, times, send).await
+    }
+
     /// Reports the progress of a push to its receiver, and returns the receiver's replication state
     /// and next request.
     #[doc(hidden)]

@@ -10,9 +10,8 @@ use ratoon_api::v1;
 use tonic::Status;
 
 use super::call::missing;
-use super::endpoints::Choice;
+use super::endpoints::{Choice, Route};
 use super::rpc;
-use super::tcp::Proxies;
 use super::{Client, Profile};
 
 /// Timeout of a renewal that a node only advises. It bounds how long such a renewal delays a call.
@@ -26,16 +25,12 @@ pub(super) struct Credentials {
     profile: Mutex<Arc<Profile>>,
     /// Locked during a renewal. Contains the time of the last advised renewal.
     renewing: tokio::sync::Mutex<Option<Instant>>,
-    pub(super) proxies: Proxies,
+    pub(super) route: Route,
 }
 
 impl Credentials {
-    pub(super) fn new(profile: &Profile, proxies: Proxies) -> Self {
-        Credentials {
-            profile: Mutex::new(Arc::new(profile.clone())),
-            renewing: None.into(),
-            proxies,
-        }
+    pub(super) fn new(profile: &Profile, route: Route) -> Self {
+        Credentials { profile: Mutex::new(Arc::new(profile.clone())), renewing: None.into(), route }
     }
 
     pub(super) fn profile(&self) -> Arc<Profile> {

@@ -31,7 +31,7 @@ impl Profile {
             ca_pem,
             certificate_pem,
             key_pem,
-            is_suspended: false,
+            ..v1::Remote::default()
         }
     }
 }

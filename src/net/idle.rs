@@ -3,9 +3,11 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
@@ -14,11 +16,28 @@ use tokio::time::{Instant, Sleep};
 /// send.
 const TAKEN_MIN: usize = 64 * 1024;
 
+/// A period in which a peer is expected to be silent, because it waits for a long poll.
+#[derive(Clone, Default)]
+pub struct Quiet(Arc<Mutex<Option<Instant>>>);
+
+impl Quiet {
+    /// Makes the period last for this time from now.
+    pub fn set(&self, duration: Duration) {
+        *self.0.lock() = Some(Instant::now() + duration);
+    }
+
+    /// The end of the period, unless it has passed.
+    pub fn end(&self) -> Option<Instant> {
+        self.0.lock().filter(|end| *end > Instant::now())
+    }
+}
+
 /// A stream with timeouts. Reads fail with `TimedOut` after a period in which the peer has neither
 /// sent bytes nor read any that waited for it. Writes fail with it if the peer reads too few.
 pub struct IdleStream {
     stream: TcpStream,
     idle: Duration,
+    quiet: Quiet,
     silence: Pin<Box<Sleep>>,
     /// Set while the peer delays a write, with the bytes that it has read since.
     stall: Option<(Pin<Box<Sleep>>, usize)>,
@@ -27,7 +46,12 @@ pub struct IdleStream {
 impl IdleStream {
     pub fn new(stream: TcpStream, idle: Duration) -> Self {
         let silence = Box::pin(tokio::time::sleep(idle));
-        IdleStream { stream, idle, silence, stall: None }
+        IdleStream { stream, idle, quiet: Quiet::default(), silence, stall: None }
+    }
+
+    /// Lets the peer be silent for longer, while `quiet` says so.
+    pub fn with_quiet(self, quiet: Quiet) -> Self {
+        IdleStream { quiet, ..self }
     }
 
     /// Watches the progress of a write.
@@ -68,7 +92,13 @@ impl AsyncRead for IdleStream {
             self.silence.as_mut().reset(until);
             return Poll::Ready(read);
         }
-        self.silence.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        loop {
+            ready!(self.silence.as_mut().poll(context));
+            match self.quiet.end() {
+                Some(end) => self.silence.as_mut().reset(end),
+                None => return Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+            }
+        }
     }
 }
 

@@ -45,7 +45,7 @@ pub use error::NetError;
 pub use frame::FrameAssembler;
 pub use host::{advertised, is_own_address};
 pub use identity::Identity;
-pub use idle::IdleStream;
+pub use idle::{IdleStream, Quiet};
 pub use log_limit::{LogLimit, shortened};
 pub use probe::{PresentedCluster, Probed, probe_ca, probe_cluster};
 pub use secrets::encryption_key;

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use ratoon_core::admin;
 use ratoon_core::features::integrity::{self, CallKind, ScrubAnswer, ScrubCall};
 use ratoon_core::features::{backups, files, mirrors, watches};
 use ratoon_core::host::{Host, Priority};
 use ratoon_core::replica::timing::APPLY_WAIT;
 use ratoon_core::replica::{LiveState, Readiness, StateView, shutting_down};
 use ratoon_core::store::cluster::tokens;
-use ratoon_core::{FEATURES, admin};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::storage::{LogStorage, StateStorage};
@@ -49,6 +49,11 @@ impl Handle {
         self.shared.commit_clock.now(self.shared.clock.now())
     }
 
+    fn clocks(&self) -> (CommitTime, ratoon_model::types::Instant) {
+        let now = self.shared.clock.now();
+        (self.shared.commit_clock.now(now), now.instant)
+    }
+
     /// The state of this node, which may be stale.
     pub fn state(&self) -> Result<Arc<dyn View>, Failure> {
         self.shared.live.admitted_view()
@@ -56,7 +61,10 @@ impl Handle {
 
     pub(super) async fn answer_scrub(self, call: ScrubCall) -> Result<ScrubAnswer, Failure> {
         let host = self.host();
-        if matches!(call.kind, Some(CallKind::Chain(_) | CallKind::Release(_))) {
+        if matches!(
+            call.kind,
+            Some(CallKind::Chain(_) | CallKind::Release(_) | CallKind::ContactsAfter(_))
+        ) {
             return integrity::answer(&host, call).await;
         }
         // The caller paces its calls and waits with a timeout. At a low priority, a busy node would
@@ -95,14 +103,14 @@ impl Handle {
 
     /// The view after `wait_for`.
     pub fn current_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
-        StateView::new(self.state()?, FEATURES, self.now(), consistency)
+        StateView::new(self.state()?, &*self.shared.live, self.clocks(), consistency)
     }
 
     /// Like `current_view`, but its reads fail if they would have to wait for the disk.
     pub fn cached_view(&self, consistency: Consistency) -> Result<StateView, Failure> {
         self.shared.live.health.condition().admit_client()?;
         let (_, state) = self.shared.live.current().ok_or_else(not_ready)?;
-        StateView::new(state.cached_view(), FEATURES, self.now(), consistency)
+        StateView::new(state.cached_view(), &*self.shared.live, self.clocks(), consistency)
     }
 
     pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
@@ -334,11 +342,13 @@ impl Handle {
 
         // A node without a state has no replications and slots.
         let state = self.current_view(Consistency::Stale { min_index: 0 }).ok();
-        let replications =
-            state.as_ref().and_then(|it| mirrors::list_replications(&*it.view, it.now).ok());
+        let replications = state
+            .as_ref()
+            .and_then(|it| mirrors::list_replications(&*it.view, it.now, &it.contacts).ok());
         let replications = replications.into_iter().flatten().map(|(_, replication)| replication);
-        let pushes =
-            state.as_ref().and_then(|state| mirrors::list_pushes(&*state.view, state.now).ok());
+        let pushes = state
+            .as_ref()
+            .and_then(|state| mirrors::list_pushes(&*state.view, state.now, &state.contacts).ok());
         let (files, backups) = self.files_and_backups();
 
         metrics::render(&metrics::Sources {
@@ -351,7 +361,9 @@ impl Handle {
             replications: replications.chain(pushes.into_iter().flatten()).collect(),
             // Metrics must be served even if the slots cannot be read.
             slots: state
-                .and_then(|state| watches::list_slots(&*state.view, state.now, |_| true).ok())
+                .and_then(|state| {
+                    watches::list_slots(&*state.view, state.now, &state.contacts, |_| true).ok()
+                })
                 .unwrap_or_default(),
             status: status::local(&self.shared),
             leader_known,

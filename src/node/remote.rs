@@ -49,8 +49,11 @@ impl ClientRemote {
     /// Connects to a remote. The connections run on the tokio runtime of the caller.
     pub fn connect(remote: &v1::Remote) -> Result<ClientRemote, Failure> {
         let profile = Profile::from(remote);
-        let connect =
-            || Ok::<_, Failure>(Client::connect_to_remote(&profile)?.with_timeout(REMOTE_TIMEOUT));
+        let silence = Duration::from_millis(remote.heartbeat_ms);
+        let connect = || {
+            let client = Client::connect_to_remote(&profile, silence)?;
+            Ok::<_, Failure>(client.with_timeout(REMOTE_TIMEOUT))
+        };
         let name = Name::parse("remote", &remote.name)?;
         Ok(ClientRemote { name, client: connect()?, reports: connect()? })
     }
@@ -69,6 +72,13 @@ impl ClientRemote {
 impl Remote for ClientRemote {
     fn profile(&self) -> v1::Remote {
         self.client.profile().to_remote(&self.name)
+    }
+
+    async fn heartbeat(
+        &self,
+        call: v1::HeartbeatRequest,
+    ) -> Result<v1::HeartbeatResponse, Failure> {
+        self.client.heartbeat(call).await
     }
 
     fn pages(&self, meter: Meter) -> Box<dyn PageStream> {

@@ -6,7 +6,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use ratoon_model::kv::{StoreFault, View};
 use ratoon_model::proto::internal::v1::corruption::Cause;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Code, Failure, Index, Register, Release, SnapshotId};
+use ratoon_model::types::{Code, Failure, Index, Instant, Register, Release, SnapshotId};
+use ratoon_store::read::contacts::Contacts;
 use ratoon_store::{Features, State, StateError};
 
 use super::{ReplicaError, TransferChoice};
@@ -16,6 +17,7 @@ use crate::health::Health;
 pub struct Live<S> {
     pub health: Health,
     pub transfer: TransferChoice,
+    contacts: Contacts,
     /// The release of this build. The simulation and tests let nodes impersonate other releases.
     pub release: Release,
     pub features: &'static Features,
@@ -47,6 +49,7 @@ impl<S: StateStorage> Live<S> {
             features,
             health: Health::default(),
             transfer: TransferChoice::default(),
+            contacts: Contacts::default(),
             release: Release::THIS,
             current: RwLock::new(current),
             register: RwLock::new(register),
@@ -174,6 +177,8 @@ pub trait LiveState: Send + Sync {
     fn admitted_view(&self) -> Result<Arc<dyn View>, Failure>;
     /// The state, corrupt or not, for reading much of it once.
     fn view_for_sweep(&self) -> Result<Arc<dyn View>, Failure>;
+    /// The last heartbeats of idle mirrors, as seen at an instant.
+    fn contacts(&self, now: Instant) -> Contacts;
     fn doubt(&self) -> Option<String>;
     fn note_failed_reads(&self);
     /// `DiskFull`, or else `QuotaExceeded`, if a request was refused for that since the last call.
@@ -187,6 +192,10 @@ impl<S: StateStorage + Send + Sync> LiveState for Live<S> {
 
     fn transfer(&self) -> &TransferChoice {
         &self.transfer
+    }
+
+    fn contacts(&self, now: Instant) -> Contacts {
+        self.contacts.at(now)
     }
 
     fn release(&self) -> Release {

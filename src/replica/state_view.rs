@@ -6,8 +6,13 @@ use std::time::Duration;
 
 use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::types::{CommitTime, Consistency, Failure, Index, Revision, UnixTime};
+use ratoon_model::types::{
+    CollectionName, CommitTime, Consistency, Failure, Index, Instant, Revision, Scope, UnixTime,
+};
+use ratoon_store::read::contacts::Contacts;
 use ratoon_store::{Features, gaps, read};
+
+use crate::LiveState;
 
 /// An immutable view of the state at one applied index.
 #[derive(Clone)]
@@ -22,14 +27,15 @@ pub struct StateView {
     quiet: RangeInclusive<UnixTime>,
     /// The current time by the clocks of the cluster.
     pub now: CommitTime,
+    pub contacts: Contacts,
 }
 
 impl StateView {
     /// `view` must satisfy the consistency.
     pub fn new(
         view: Arc<dyn View>,
-        features: &'static Features,
-        now: CommitTime,
+        live: &dyn LiveState,
+        (now, instant): (CommitTime, Instant),
         consistency: Consistency,
     ) -> Result<StateView, Failure> {
         let index = read::applied(&*view)?;
@@ -43,7 +49,24 @@ impl StateView {
             Consistency::Linearizable => now.unix,
             Consistency::Stale { .. } => last_commit_at,
         };
-        Ok(StateView { view, features, index, quiet: last_commit_at..=quiet_until, now })
+        let quiet = last_commit_at..=quiet_until;
+        let contacts = live.contacts(instant);
+        Ok(StateView { view, features: live.features(), index, quiet, now, contacts })
+    }
+
+    /// Like `resolve_in`, for a collection or a namespace.
+    pub fn resolve_of(&self, scope: &Scope, revision: Revision) -> Revision {
+        match scope.collection() {
+            Some(name) => self.resolve_in(&name, revision),
+            None => self.resolve(revision),
+        }
+    }
+
+    /// Like `resolve`, for a read of one collection, which may be an idle mirror.
+    pub fn resolve_in(&self, name: &CollectionName, revision: Revision) -> Revision {
+        let is_fresh = matches!(revision, Revision::Within(_) | Revision::SourceIndex(_))
+            && read::is_fresh_by_contact(&*self.view, name, &revision, self.now, &self.contacts);
+        if is_fresh { Revision::Now } else { self.resolve(revision) }
     }
 
     /// Resolves a time after the last entry to the index of this view. The state alone cannot do

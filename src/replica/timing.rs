@@ -22,7 +22,9 @@ const SCRUB_CALL_TIMEOUT: Duration = Duration::from_secs(50);
 
 pub fn scrub_call_timeout(call: &ScrubCall) -> Duration {
     match call.kind {
-        Some(Kind::Open(_) | Kind::Chain(_) | Kind::Release(_)) => SCRUB_OPEN_TIMEOUT,
+        Some(Kind::Open(_) | Kind::Chain(_) | Kind::Release(_) | Kind::ContactsAfter(_)) => {
+            SCRUB_OPEN_TIMEOUT
+        }
         _ => SCRUB_CALL_TIMEOUT,
     }
 }

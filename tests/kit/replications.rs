@@ -62,8 +62,13 @@ impl Replica {
     }
 
     pub fn replication(&self, name: &str) -> (v1::Replication, Option<PageRequest>) {
-        let (replication, request) =
-            status::next_request(&self.view(), &scope(name), self.state.time()).unwrap();
+        let (replication, request) = status::next_request(
+            &self.view(),
+            &scope(name),
+            self.state.time(),
+            &Default::default(),
+        )
+        .unwrap();
         (
             replication,
             request.map(|it| PageRequest { page_bytes: 1 << 20, total_bytes: 1 << 20, ..it }),

@@ -6,6 +6,7 @@ import socketserver
 import threading
 import time
 
+import pytest
 from nodes import COLLECTION, host_and_port, wait_for
 
 
@@ -104,3 +105,29 @@ def test_mirrors_use_the_proxy_of_their_node(lab):
     site.ok(f"mirror create centre:{COLLECTION} prod/prices")
     site.ok("get prod/prices tea")
     assert heads[0].startswith("CONNECT centre.invalid:443 ") and "Basic c2hvcDpzZWNyZXQ=" in heads[0]
+
+
+@pytest.mark.slow
+def test_an_idle_site_is_silent_between_its_heartbeats_and_a_change_does_not_wait_for_one(lab):
+    centre, site, relay = lab.centre_and_site()
+    site.ok(f"remote add centre {centre.directory / 'site.toml'} --via {relay.address} --heartbeat 10m --replace")
+    site.ok(f"mirror create centre:{COLLECTION} prod/prices")
+    site.ok(f"mirror create {COLLECTION} centre:prod/sales --keep-deleted")
+
+    def is_silent() -> bool:
+        """For longer than a node lets any other connection be silent."""
+        sent = relay.client_bytes()
+        return not any(time.sleep(1) or relay.client_bytes() != sent for _ in range(70))
+
+    # The connections of the first copies are closed after a minute.
+    time.sleep(70)
+    wait_for("silence", is_silent)
+    for cluster in (centre, site):
+        assert not [code for code, count in cluster.nodes[0].conditions().items() if count and "mirror" in code]
+
+    sent = relay.client_bytes()
+    centre.ok(f"put {COLLECTION} tea 3.50")
+    wait_for("the price", lambda: site.run("get prod/prices tea").returncode == 0)
+    assert relay.client_bytes() - sent < 1_500, "the site has connected again"
+    site.ok(f"put {COLLECTION} 1001 tea")
+    wait_for("the sale", lambda: centre.run("get prod/sales 1001").returncode == 0)

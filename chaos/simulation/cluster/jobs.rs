@@ -11,6 +11,7 @@ use ratoon_core::features::integrity::{self, ScrubAnswer, ScrubCall};
 use ratoon_core::host::{Host, JobOptions, Priority, ScrubOptions};
 use ratoon_core::replica::timing::scrub_call_timeout;
 use ratoon_core::replica::{ApplyOutput, calls};
+use ratoon_core::store::read::contacts::Contacts;
 use ratoon_model::types::{Code, Failure, Index, NodeId, Role};
 use ratoon_raft::{Answer, ClientRequest, Condition, Input, RequestId};
 use ratoon_snapshot_proto::receiver;
@@ -79,6 +80,17 @@ impl Cluster {
     pub fn some_host(&mut self) -> Option<Arc<dyn Host>> {
         let node = self.some_node();
         Some(self.jobs(node)?.host.clone())
+    }
+
+    /// The contacts of idle mirrors that any running node has.
+    pub fn contacts(&self) -> Contacts {
+        let all = Contacts::default();
+        for (node, machine) in &self.machines {
+            let Some(jobs) = self.jobs(*node) else { continue };
+            let own = jobs.host.live().contacts(machine.now(self.now_us).instant);
+            all.merge(own.after(0).contacts);
+        }
+        all
     }
 
     pub(super) fn host(&self, node: NodeId) -> Option<Arc<NodeHost>> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::features::mirrors;
+use ratoon_core::store::read::contacts::Contacts;
 use ratoon_core::store::read::{self, describe};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
@@ -61,14 +62,15 @@ fn lasting(view: &dyn View, name: &str) -> Values {
     lasting.map(|record| (record.key, record.value)).collect()
 }
 
-fn replication(view: &dyn View, name: &str) -> Result<v1::Replication> {
-    let found = mirrors::next_request(view, &name.parse()?, read::time(view)?);
+fn replication(view: &dyn View, name: &str, contacts: &Contacts) -> Result<v1::Replication> {
+    let found = mirrors::next_request(view, &name.parse()?, read::time(view)?, contacts);
     Ok(found.map(|(replication, _)| replication).unwrap_or_default())
 }
 
 fn pushes(world: &World) -> Result<Vec<v1::Replication>> {
     let view = world.clusters[SITE].reference().newest();
-    let mut pushes = mirrors::list_pushes(&*view, read::time(&*view)?)?;
+    let contacts = world.clusters[SITE].contacts();
+    let mut pushes = mirrors::list_pushes(&*view, read::time(&*view)?, &contacts)?;
     pushes.retain(|push| push.source == SOURCE);
     Ok(pushes)
 }
@@ -160,9 +162,9 @@ impl PushedMirrors {
         }
     }
 
-    fn check_centre(&self, view: &dyn View) -> Result<()> {
+    fn check_centre(&self, view: &dyn View, contacts: &Contacts) -> Result<()> {
         for target in [MIRROR, ARCHIVE] {
-            let index = replication(view, target)?.source_index;
+            let index = replication(view, target, contacts)?.source_index;
             // During a resynchronisation, a replication does not know what its readers see.
             if index == 0 {
                 continue;
@@ -183,7 +185,7 @@ impl Workload for PushedMirrors {
     fn check_entry(&mut self, _: &mut World, site: Site, entry: &Entry) -> Result<()> {
         let view = entry.state.view();
         if site == CENTRE {
-            return self.check_centre(&*view);
+            return self.check_centre(&*view, &Contacts::default());
         }
         self.note_site(entry.index, &*view);
         Ok(())
@@ -200,6 +202,8 @@ impl Workload for PushedMirrors {
         accept_gap(world)?;
         let target = *world.random.pick(&[MIRROR, ARCHIVE]);
         let centre = world.clusters[CENTRE].reference().newest();
+        // A heartbeat must confirm only what is true.
+        self.check_centre(&*centre, &world.clusters[CENTRE].contacts())?;
         let id = read::scope_id(&*centre, &target.parse()?).unwrap_or(0);
         let (site, command) = match world.random.below(60) {
             0 => (SITE, start(target, 0).into()),

@@ -131,7 +131,13 @@ fn a_slot_that_is_too_large_or_abandoned_is_lost_visibly() {
         replica.run_steps_after(idle_ms);
         assert_eq!(replica.count(Family::Changes), 0);
         assert!(
-            ratoon_watches::list_slots(&replica.view(), Default::default(), |_| true).unwrap()[0]
+            ratoon_watches::list_slots(
+                &replica.view(),
+                Default::default(),
+                &Default::default(),
+                |_| true
+            )
+            .unwrap()[0]
                 .lost
         );
         assert_refused(watched(&replica, from, true), Code::BelowGcHorizon);

@@ -94,7 +94,13 @@ impl Past {
             read::view_for(client.clone().into(), std::sync::Arc::new(self.replica.view()));
         let log = log::log(&*as_client, &pr(), Index::MAX).unwrap_or_default();
         let usage = usage(view, &UsageOptions { client, namespace: None }).unwrap();
-        let slots = ratoon_watches::list_slots(view, self.replica.state.time(), |_| true).unwrap();
+        let slots = ratoon_watches::list_slots(
+            view,
+            self.replica.state.time(),
+            &Default::default(),
+            |_| true,
+        )
+        .unwrap();
         let ways = [
             ("restore", runs(restore_dropped("pr/dropped"))),
             ("clone", runs(clone.into())),

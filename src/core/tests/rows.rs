@@ -330,6 +330,7 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         &mut Vec::new(),
     );
     let slot = Slot {
+        index_time: Some(ClusterTime::from_millis(1)),
         scope: "n".into(),
         collection_id: CollectionId(1),
         index: 2,
@@ -344,7 +345,7 @@ fn the_encoding_of_rows_for_feeds_is_stable() {
         }),
         needs_content: true,
     };
-    golden(&slot, "03016e0102030401630505050601070801", &mut Vec::new());
+    golden(&slot, "03016e01020101030401630505050601070801", &mut Vec::new());
 }
 
 #[test]
@@ -440,10 +441,15 @@ fn outcomes_round_trip() {
 
 #[test]
 fn the_encoding_of_upstreams_and_deleted_chunks_is_stable() {
-    let content =
-        Some(Freshness { source_index: 2, at: ClusterTime::from_millis(3), age_ms: 4, term: 5 });
+    let content = Some(Freshness {
+        index: 1,
+        source_index: 2,
+        at: ClusterTime::from_millis(3),
+        age_ms: 4,
+        term: 5,
+    });
     let upstream =
         Upstream { is_read_only: true, is_updating: false, source_has_ended: true, content };
-    golden(&upstream, "010100010102030405", &mut Vec::new());
+    golden(&upstream, "01010001010102030405", &mut Vec::new());
     golden(&Deleted { bytes: 5, namespaces: vec!["a".into()] }, "0105010161", &mut Vec::new());
 }

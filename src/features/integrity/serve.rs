@@ -70,6 +70,7 @@ pub async fn answer(host: &Arc<dyn Host>, call: ScrubCall) -> Result<ScrubAnswer
         }
         CallKind::Trust(trust) => health.note_trust(host.id(), trust),
         CallKind::Release(_) => {}
+        CallKind::ContactsAfter(count) => answer.contacts = Some(host.contacts().after(count)),
         CallKind::Chain(count) => {
             let findings = health.lock();
             answer.chain = findings.chain.back_from(index).take(count as usize).collect();

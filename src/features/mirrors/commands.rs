@@ -35,6 +35,10 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteRespons
     endpoints()
         .try_for_each(check_address)
         .map_err(|problem| invalid(format!("endpoint {problem}")))?;
+    let heartbeat_ms = remote.heartbeat_ms;
+    if heartbeat_ms != 0 && heartbeat_ms != milliseconds(state::heartbeat_of(heartbeat_ms)) {
+        return Err(invalid("the heartbeat must be from 1s to 10m").into());
+    }
     let name = Name::parse("remote", &remote.name)?;
 
     let action = match (request.resume, remote.endpoints.is_empty()) {

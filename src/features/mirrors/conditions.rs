@@ -20,8 +20,8 @@ impl HealthRules for Rules {
         view: &dyn View,
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError> {
-        let received = list_replications(view, observation.now)?;
-        let pushed = list_pushes(view, observation.now)?;
+        let received = list_replications(view, observation.now, observation.contacts)?;
+        let pushed = list_pushes(view, observation.now, observation.contacts)?;
 
         let mut findings = Vec::new();
         for (_, status) in &received {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use ratoon_api::parse::milliseconds;
 use ratoon_jobs::host::{Host, Remote};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Command, Failure, Name, Scope};
@@ -17,6 +18,8 @@ use super::state;
 #[derive(Default)]
 pub(super) struct Connection {
     cached: Option<CachedClient>,
+    /// Whether the connection may be silent for as long as the remote's heartbeat.
+    is_for_heartbeats: bool,
 }
 
 struct CachedClient {
@@ -26,6 +29,10 @@ struct CachedClient {
 }
 
 impl Connection {
+    pub fn for_heartbeats() -> Connection {
+        Connection { cached: None, is_for_heartbeats: true }
+    }
+
     /// Returns the client for the remote `name`.
     ///
     /// The other cluster may have announced new nodes or a new certificate authority since the last
@@ -43,11 +50,13 @@ impl Connection {
         let CachedClient { profile, client } = match &mut self.cached {
             Some(cached) => cached,
             empty => {
-                let client = host.connect(&stored)?;
+                let heartbeat = milliseconds(state::heartbeat_of(stored.heartbeat_ms));
+                let heartbeat_ms = if self.is_for_heartbeats { heartbeat } else { 0 };
+                let client = host.connect(&v1::Remote { heartbeat_ms, ..stored.clone() })?;
                 empty.insert(CachedClient { profile: stored, client })
             }
         };
-        let announced = client.profile();
+        let announced = v1::Remote { heartbeat_ms: profile.heartbeat_ms, ..client.profile() };
         let has_changed =
             announced.ca_pem != profile.ca_pem || announced.endpoints != profile.endpoints;
         if has_changed {

@@ -28,8 +28,8 @@ use ratoon_model::types::{
 use super::pages::chunks_of_pages;
 use super::state::messages::PageRequest;
 use super::{
-    note_push_progress, note_refused_start, pack, prepare_pages, push_state, read_pages,
-    receive_pushed, state,
+    answer_heartbeat, note_push_progress, note_refused_start, pack, prepare_pages, push_state,
+    read_pages, receive_pushed, state,
 };
 
 /// How often an idle source polls for changes until its heartbeat is due.
@@ -147,6 +147,13 @@ async fn answer(host: Arc<dyn Host>, mut request: PageRequest) -> Result<Answer,
 impl Remote for Direct {
     fn profile(&self) -> v1::Remote {
         self.profile.clone()
+    }
+
+    async fn heartbeat(
+        &self,
+        call: v1::HeartbeatRequest,
+    ) -> Result<v1::HeartbeatResponse, Failure> {
+        self.call(|host| answer_heartbeat(host, Arc::new(administrator()), call)).await
     }
 
     fn pages(&self, _: Meter) -> Box<dyn PageStream> {

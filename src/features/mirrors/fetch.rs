@@ -11,11 +11,15 @@
 //! An `Exchange` is a request with all that has arrived for it in steps 2 and 3. It is kept when
 //! the connection breaks, so that the next round resumes the transfer.
 //!
+//! A mirror whose answer is empty commits nothing, and *rests*: its rounds only wait for the
+//! heartbeats of its remote, until one of them brings work.
+//!
 //! The *replication index* is the log index of the replication's last change; messages call it
 //! `step`. As in a compare-and-swap, every entry of this job names the index that it expects, and
 //! is refused if the replication has changed meanwhile.
 
 use std::pin::pin;
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,19 +28,23 @@ use futures::future::{Either, select};
 use futures::lock::Mutex;
 use prost::Message;
 use ratoon_api::backoff::Backoff;
+use ratoon_api::parse::milliseconds;
 use ratoon_files::{ChunkSource, LocalChunks, Meter, Progress, User};
 use ratoon_jobs::host::{Host, Job, JobStep, PageStream, Priority, Remote, Task, TransferOptions};
 use ratoon_model::limits::REPLICATION_HEARTBEAT;
 use ratoon_model::proto::internal::v1::ReplicationProgress;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{Code, Command, Consistency, Failure, Index, Instant, Scope};
+use ratoon_store::read::contacts::Contact;
 
 use super::connection::{Connection, as_job_failure, from_remote};
-use super::pacer::{ReplicationPacer, Setback, is_interruption};
+use super::heartbeat::{Outcome, Seat};
+use super::pacer::{ROUND_MIN, ReplicationPacer, Setback, is_interruption};
 use super::pages::Arrived;
 use super::receiver::{apply_pages, record_failure, replication_request};
 use super::reports::with_reports;
 use super::state::messages::PageRequest;
+use super::state::rest;
 use super::{BACKOFF, BACKOFF_MIN, state};
 
 /// The consistency for reading the replication's row: from the state of this node, without asking
@@ -60,6 +68,17 @@ pub struct Fetch {
     /// | an answer is complete | kept only if the next request is sent ahead |
     /// | any other failure, or a command changes the replication | dropped |
     kept_exchange: Option<Exchange>,
+    /// None until the mirror has rested.
+    rest: Option<Rest>,
+}
+
+struct Rest {
+    seat: Seat,
+    /// The replication index with which the mirror has last sat down, and the time of that.
+    step: Index,
+    since: Instant,
+    /// Whether the mirror rests again without asking first, because changes are rare.
+    is_resumed: bool,
 }
 
 /// A request, and the pages and chunks of files that have arrived for it so far.
@@ -84,6 +103,7 @@ enum Stage {
 impl Job for Fetch {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         if !self.host.leads() {
+            self.rest = None;
             return Ok(JobStep::Idle { pause: REPLICATION_HEARTBEAT });
         }
 
@@ -93,10 +113,15 @@ impl Job for Fetch {
                 // The replication has finished, and the supervisor stops this job soon. Until then the
                 // job stays idle, so that a new fetch can reuse its connection.
                 Ok((_, None)) | Err(Failure { code: Code::ReplicationNotFound, .. }) => {
+                    self.rest = None;
                     return Ok(JobStep::Idle { pause: REPLICATION_HEARTBEAT });
                 }
                 Err(failure) => return Err(failure),
             };
+
+        if let Some(step) = self.wait_at_rest(&replication, &request).await? {
+            return Ok(step);
+        }
 
         self.pacer.size(&mut request, replication.rate);
         let began = self.host.instant();
@@ -107,13 +132,16 @@ impl Job for Fetch {
         // such as a promotion must not wait for that, so a change of the replication cancels the
         // round.
         let changed = replication_changed(self.host.clone(), self.scope.clone(), replication_index);
-        let received = match select(pin!(self.receive(&replication, request)), pin!(changed)).await
-        {
-            Either::Left((received, _)) => Some(received),
-            Either::Right(_) => None,
-        };
+        let received =
+            match select(pin!(self.receive(&replication, request.clone())), pin!(changed)).await {
+                Either::Left((received, _)) => Some(received),
+                Either::Right(_) => None,
+            };
 
         match received {
+            Some(Ok(arrived)) if self.begin_rest(&replication, &request, &arrived)? => {
+                Ok(JobStep::Idle { pause: ROUND_MIN })
+            }
             Some(Ok(arrived)) => self.apply(&replication, replication_index, arrived, began).await,
             Some(Err(failure)) => {
                 self.handle_receive_failure(replication_index, &failure, crossed_bytes_before).await
@@ -152,6 +180,94 @@ impl Fetch {
             connection: Connection::default(),
             meter: Meter::default(),
             kept_exchange: None,
+            rest: None,
+        }
+    }
+
+    /// Lets the mirror rest, if this answer says only that nothing has changed.
+    fn begin_rest(
+        &mut self,
+        replication: &v1::Replication,
+        request: &PageRequest,
+        arrived: &Arrived,
+    ) -> Result<bool, Failure> {
+        let page = arrived.only_small_page();
+        let Some(page) = page.filter(|page| rest::may_skip(request, from_ref(page))) else {
+            return Ok(false);
+        };
+        let contact = Contact {
+            heartbeat_ms: milliseconds(self.heartbeat(replication)?),
+            source_index: page.index,
+            source_unix_ms: page.unix_ms,
+            age_ms: milliseconds(arrived.transfer_time),
+            ..Contact::default()
+        };
+        let is_confirmed = self.confirm(request.step, contact, arrived.arrived_at)?;
+        if is_confirmed {
+            self.kept_exchange = None;
+            self.sit_down(replication, request);
+        }
+        Ok(is_confirmed)
+    }
+
+    fn heartbeat(&self, replication: &v1::Replication) -> Result<Duration, Failure> {
+        let remote = state::remote(&*self.host.state()?, &replication.remote)?;
+        Ok(state::heartbeat_of(remote.heartbeat_ms))
+    }
+
+    fn sit_down(&mut self, replication: &v1::Replication, request: &PageRequest) {
+        let kept = self.rest.take().map(|rest| rest.seat);
+        let mut seat = kept
+            .filter(|seat| seat.remote() == replication.remote)
+            .unwrap_or_else(|| Seat::at(&self.host, &replication.remote));
+        seat.sit_pulled(PageRequest { page_bytes: 0, total_bytes: 0, ..request.clone() });
+        let since = self.host.instant();
+        self.rest = Some(Rest { seat, step: request.step, since, is_resumed: false });
+    }
+
+    /// Notes that the source had nothing new. Returns whether the mirror still rests at this index.
+    fn confirm(&self, step: Index, contact: Contact, arrived: Instant) -> Result<bool, Failure> {
+        let host = &self.host;
+        let contacts = host.contacts().at(arrived);
+        Ok(rest::confirm(&*host.state()?, &self.scope, step, contact, host.now(), &contacts)?)
+    }
+
+    /// Runs the round of a resting mirror. None: the mirror must ask its source by itself.
+    async fn wait_at_rest(
+        &mut self,
+        replication: &v1::Replication,
+        request: &PageRequest,
+    ) -> Result<Option<JobStep>, Failure> {
+        let is_resumed = self.rest.as_mut().is_some_and(|it| std::mem::take(&mut it.is_resumed));
+        if is_resumed && request.may_rest {
+            self.sit_down(replication, request);
+        }
+        let Some(rest) = self.rest.as_mut().filter(|rest| rest.seat.is_sitting()) else {
+            return Ok(None);
+        };
+        if rest.step != request.step || !request.may_rest {
+            rest.seat.stand_up();
+            return Ok(None);
+        }
+
+        let changed = replication_changed(self.host.clone(), self.scope.clone(), request.step);
+        select(pin!(rest.seat.answered()), pin!(changed)).await;
+        let Some(outcome) = rest.seat.take_outcome() else {
+            return Ok(Some(JobStep::Worked { pause: ROUND_MIN }));
+        };
+
+        match outcome {
+            Outcome::Unchanged(contact, arrived) => {
+                self.confirm(request.step, contact, arrived)?;
+                Ok(Some(JobStep::Idle { pause: Duration::ZERO }))
+            }
+            Outcome::Pages(packed, arrived_at) => {
+                let was_quiet = arrived_at - rest.since >= REPLICATION_HEARTBEAT;
+                let Ok(arrived) = Arrived::unpack(packed, arrived_at) else { return Ok(None) };
+                rest.is_resumed = was_quiet;
+                self.apply(replication, request.step, arrived, arrived_at).await.map(Some)
+            }
+            Outcome::Woken => Ok(None),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Reserves the names that a replication controls, and moves its row with its collection.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use ratoon_jobs::conditions::HealthRules;
@@ -12,6 +13,7 @@ use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::hooks::{Event, Feature, Holds, Proposal};
 use ratoon_store::{RequestError, StateError};
 
+use super::heartbeat::{Lines, Spread};
 use super::state::{archive, quota, reservations};
 use super::{Fetch, PushTarget, PushedMirror};
 use crate::tables::REMOTES;
@@ -65,11 +67,21 @@ const JOBS: &[JobKind] = &[
         Runs::OnLeader(pushed_mirrors),
     ),
     PUSH,
+    JobKind::new(
+        "contacts",
+        Priority::Normal,
+        JobKind::SHORT_STEP,
+        Runs::OnEveryNode(|host| Box::new(Spread::new(host))),
+    ),
 ];
 
 impl Service for Hooks {
     fn jobs(&self) -> &'static [JobKind] {
         JOBS
+    }
+
+    fn new_notes(&self) -> Option<Box<dyn Any + Send + Sync>> {
+        Some(Box::new(Lines::default()))
     }
 
     fn health_rules(&self) -> Option<&'static dyn HealthRules> {

@@ -12,6 +12,7 @@
 //! | send a push, from any node or from a backup | `push.rs` |
 //! | run a push on a node, once or for a mirror | `sender.rs` |
 //! | answer a cluster that fetches | `serve.rs` |
+//! | keep idle mirrors connected | `heartbeat/` |
 //! | apply fetched or pushed pages | `receiver.rs` |
 //! | reach a remote | `connection.rs`, and `direct.rs` within one process |
 
@@ -20,6 +21,7 @@ mod conditions;
 mod connection;
 mod direct;
 mod fetch;
+mod heartbeat;
 pub mod hooks;
 mod pacer;
 mod pages;
@@ -34,6 +36,7 @@ pub mod tables;
 pub use connection::drop_remote_slot;
 pub use direct::{Call, Direct, Wire};
 pub use fetch::Fetch;
+pub use heartbeat::{PushRest, answer_heartbeat};
 pub use pages::{chunks_of_pages, pack};
 pub use push::{Push, PushSource};
 pub use receiver::{

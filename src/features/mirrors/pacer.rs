@@ -31,7 +31,7 @@ const PAGE_BYTES_MIN: usize = KIB;
 const HEARTBEAT_BYTES_MAX: u64 = KIB as u64 / 2;
 /// The minimum time between the starts of two rounds, so that a mirror receives its changes in
 /// batches.
-const ROUND_MIN: Duration = Duration::from_millis(20);
+pub(super) const ROUND_MIN: Duration = Duration::from_millis(20);
 /// The maximum number of characters that are stored of a remote's error message.
 const MESSAGE_CHARS_MAX: usize = 1_000;
 

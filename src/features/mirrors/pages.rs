@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use ratoon_files::{ChunkRef, FILE_TYPE, chunks_of};
 use ratoon_jobs::host::PackedPages;
-use ratoon_model::limits::REQUEST_BYTES_MAX;
+use ratoon_model::limits::{KIB, REQUEST_BYTES_MAX};
 use ratoon_model::proto::decode_bounded;
 use ratoon_model::types::{Code, Failure, Instant};
 
@@ -18,11 +18,21 @@ const ZSTD_LEVEL: i32 = 1;
 
 pub fn pack(pages: &[Page]) -> Result<Bytes, Failure> {
     let pages = Pages { pages: pages.iter().map(|page| page.encode_to_vec().into()).collect() };
+    compress(&pages.encode_to_vec())
+}
+
+pub(super) fn compress(bytes: &[u8]) -> Result<Bytes, Failure> {
     let packed = zstd::bulk::Compressor::new(ZSTD_LEVEL).and_then(|mut compressor| {
         compressor.include_checksum(true)?;
-        compressor.compress(&pages.encode_to_vec())
+        compressor.compress(bytes)
     });
     packed.map(Bytes::from).map_err(|error| Failure::new(Code::Internal, error.to_string()))
+}
+
+pub(super) fn decompress(packed: &[u8], bytes_max: usize) -> std::io::Result<Vec<u8>> {
+    // Without the size in the frame, the buffer would always be as large as the limit.
+    let size = zstd::zstd_safe::get_frame_content_size(packed).ok().flatten();
+    zstd::bulk::decompress(packed, size.unwrap_or(u64::MAX).min(bytes_max as u64) as usize)
 }
 
 /// An answer of another cluster after decompression. Each page is still an encoded protobuf
@@ -43,16 +53,21 @@ impl Arrived {
             let message = format!("the pages of the other cluster are corrupt: {error}");
             Failure::new(Code::Unavailable, message).hint("send them again")
         };
-        // Without the size in the frame, the buffer would always be as large as the limit.
-        let size = zstd::zstd_safe::get_frame_content_size(&packed.bytes).ok().flatten();
-        let capacity = size.unwrap_or(u64::MAX).min(REQUEST_BYTES_MAX as u64) as usize;
-        let bytes = zstd::bulk::decompress(&packed.bytes, capacity).map_err(corrupt)?;
+        let bytes = decompress(&packed.bytes, REQUEST_BYTES_MAX).map_err(corrupt)?;
         Ok(Arrived {
             pages: decode_bounded::<Pages>("list of pages", bytes.into())?.pages,
             wire_bytes: packed.bytes.len() as u64,
             transfer_time: packed.age,
             arrived_at: now,
         })
+    }
+
+    /// The page, if the answer is so small that it may be an empty one.
+    pub fn only_small_page(&self) -> Option<Page> {
+        match &self.pages[..] {
+            [page] if page.len() <= KIB => decode_bounded("page", page.clone()).ok(),
+            _ => None,
+        }
     }
 
     /// The root chunks of the files that the pages refer to. The receiver must copy their content

@@ -14,7 +14,8 @@
 //! | `Resume` | sends the rest of the same answer | `Answer` | `Resume` |
 //!
 //! Any other failure leads back to `Poll`. The push ends when a response contains no request.
-//! A mirror always has one. While nothing changes, it gets an empty answer as a heartbeat.
+//! A mirror always has one. While nothing changes, it *rests*: it sends nothing but the heartbeats
+//! of its remote.
 //!
 //! The *replication index* is the receiver's log index of the replication's last change; messages
 //! call it `step`. The receiver accepts an answer only at the replication index of its request.
@@ -34,10 +35,12 @@ use ratoon_model::proto::{decode_bounded, failure_from_proto, failure_to_proto, 
 use ratoon_model::types::{Code, Failure, Index, Instant, Retry, Revision, Scope};
 
 use super::connection::as_job_failure;
-use super::pacer::{ReplicationPacer, Setback, foreign, is_interruption, storable_text};
+use super::heartbeat::{PushRest, SMALL_PAGES_BYTES_MAX};
+use super::pacer::{ROUND_MIN, ReplicationPacer, Setback, foreign, is_interruption, storable_text};
 use super::pages::{chunks_of_pages, pack};
 use super::reports::with_reports;
 use super::state::messages::{Page, PageRequest};
+use super::state::rest::may_skip;
 use super::{BACKOFF, BACKOFF_MIN, state};
 
 /// How often the source of a mirror polls for changes until its heartbeat is due.
@@ -66,6 +69,11 @@ pub trait PushSource: Send + Sync {
 
     /// Waits until these bytes are within that rate limit.
     async fn throttle(&self, _bytes: usize) {}
+
+    /// The part that a mirror has in the heartbeats of its remote. None: this source never rests.
+    fn rest(&mut self) -> Option<&mut PushRest> {
+        None
+    }
 
     /// Marks a failure as the receiver's, where a user could mistake it for the sender's.
     fn of_receiver(&self, failure: Failure) -> Failure {
@@ -137,6 +145,8 @@ impl<S: PushSource> Job for Push<S> {
             Ok(step) => return Ok(step),
             Err(failure) => failure,
         };
+        self.source.rest().and_then(PushRest::end);
+
         // Bytes that were sent before a connection broke are progress, so the backoff must not grow.
         let has_advanced = state::is_disconnection(failure.code)
             && self.meter.crossed_bytes() > crossed_bytes_before;
@@ -244,18 +254,30 @@ impl<S: PushSource> Push<S> {
                 let state = polled.map_err(|failure| self.source.of_receiver(failure))?;
                 return self.handle_response(state, None, began);
             }
+            Next::Answer(_) if self.source.rest().is_some_and(PushRest::is_woken) => {
+                return Ok(JobStep::Worked { pause: ROUND_MIN });
+            }
             Next::Answer(request) => match self.read((*request).clone()).await {
                 Ok(Some(outgoing)) => outgoing,
                 Ok(None) => {
                     self.next = Next::Answer(request);
-                    return Ok(JobStep::Idle { pause: POLL_INTERVAL });
+                    return Ok(self.wait_for_change().await);
                 }
                 Err(failure) => return Err(self.drop_if_hopeless(&*receiver, failure).await),
             },
             Next::Resume(outgoing) => outgoing,
         };
-        match self.send(&*receiver, &mut outgoing).await {
+
+        let is_small = outgoing.roots.is_empty() && outgoing.pages.len() <= SMALL_PAGES_BYTES_MAX;
+        let shared = self.source.rest().and_then(PushRest::end).filter(|_| is_small);
+        match self.send(&**shared.as_ref().unwrap_or(&receiver), &mut outgoing).await {
             Ok(state) => self.handle_response(state, Some(&outgoing), began),
+            Err(failure) if shared.is_some() && state::is_disconnection(failure.code) => {
+                // A router may have forgotten the quiet connection. That is no failure of the mirror.
+                self.source.rest().into_iter().for_each(|rest| rest.reconnect());
+                self.next = Next::Resume(outgoing);
+                Ok(JobStep::Worked { pause: Duration::ZERO })
+            }
             Err(failure) => {
                 if is_interruption(&failure) {
                     self.next = Next::Resume(outgoing);
@@ -263,6 +285,14 @@ impl<S: PushSource> Push<S> {
                 Err(failure)
             }
         }
+    }
+
+    async fn wait_for_change(&mut self) -> JobStep {
+        let has_waited = match self.source.rest() {
+            Some(rest) => rest.wait(POLL_INTERVAL).await,
+            None => false,
+        };
+        JobStep::Idle { pause: if has_waited { Duration::ZERO } else { POLL_INTERVAL } }
     }
 
     async fn start_replication(
@@ -384,11 +414,25 @@ impl<S: PushSource> Push<S> {
         let mut request = state::restrict_to_push(request, &self.options);
         request.slot = self.slot.get_or_insert(request.slot).clone();
         self.pacer.size(&mut request, self.options.rate);
-        let waited = self.instant() - self.asked_at;
+        let checked_at = self.instant();
+        let waited = checked_at - self.asked_at;
         let mut pages = self.source.pages(request.clone()).await?;
         if waited < REPLICATION_HEARTBEAT && state::is_idle(&request, &pages) {
             return Ok(None);
         }
+
+        // Only a delivery shows the receiver's status, and ends a failure.
+        let may_rest = may_skip(&request, &pages) && self.status.lock().is_following();
+        let asked_at = self.asked_at;
+        if may_rest
+            && self
+                .source
+                .rest()
+                .is_some_and(|it| it.keep(&request, &pages[0], asked_at, checked_at))
+        {
+            return Ok(None);
+        }
+
         if self.options.mirror {
             for page in &mut pages {
                 page.read_ms = request.asked_ms.saturating_add(milliseconds(waited));
@@ -486,6 +530,11 @@ impl PushStatus {
     pub fn shown(&self) -> v1::Replication {
         let replication = self.replication.clone().unwrap_or_default();
         v1::Replication { failure: self.failure.as_ref().map(failure_to_proto), ..replication }
+    }
+
+    fn is_following(&self) -> bool {
+        let state = self.replication.as_ref().map(v1::Replication::state);
+        state == Some(v1::ReplicationState::Following) && self.failure.is_none()
     }
 
     /// Whether the two statuses differ only in their progress.

@@ -37,7 +37,8 @@ pub async fn replication_request(
     consistency: Consistency,
 ) -> Result<(v1::Replication, Option<PageRequest>), Failure> {
     let state = host.view(consistency).await?;
-    let (replication, request) = state::next_request(&*state.view, scope, state.now)?;
+    let (replication, request) =
+        state::next_request(&*state.view, scope, state.now, &state.contacts)?;
     let options = host.options().replications;
     let page_bytes =
         if host.is_busy() { options.page_bytes.min(BUSY_PAGE_BYTES) } else { options.page_bytes };

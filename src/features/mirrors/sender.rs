@@ -21,6 +21,7 @@ use ratoon_store::read;
 
 use super::BACKOFF;
 use super::connection::{Connection, from_remote};
+use super::heartbeat::PushRest;
 use super::push::{Push, PushSource, PushStatus};
 use super::serve::{prepare_as, read_pages, read_pushed_pages};
 use super::state::messages::{Page, PageRequest, Row};
@@ -40,6 +41,8 @@ pub struct NodeSource {
     scope_id: u64,
     target: PushTarget,
     connection: Connection,
+    /// Only for a mirror.
+    rest: Option<PushRest>,
 }
 
 /// On whose behalf a node pushes.
@@ -148,9 +151,11 @@ impl PushedMirror {
         let state = host.view(Consistency::Linearizable).await?;
         let row = state::push_row(&*state.view, target, *started_index)?;
         let driver = Driver::Mirror { started_index: *started_index };
-        let source = NodeSource::new(host, driver, row.scope_id, target);
         let mut options = row.options.unwrap_or_default();
-        options.writers = state::writers_of(&*state.view, &options.source.parse()?)?;
+        let scope = options.source.parse()?;
+        options.writers = state::writers_of(&*state.view, &scope)?;
+        let rest = Some(PushRest::new(host, &scope, target));
+        let source = NodeSource { rest, ..NodeSource::new(host, driver, row.scope_id, target) };
         let mut push = Push::new(source, options)?;
         // Starting the replication again would undo what the receiver's operator has decided since,
         // or overwrite again.
@@ -187,6 +192,7 @@ impl NodeSource {
             scope_id,
             target: target.clone(),
             connection: Connection::default(),
+            rest: None,
         }
     }
 
@@ -286,6 +292,10 @@ impl PushSource for NodeSource {
 
     async fn throttle(&self, bytes: usize) {
         self.packs.host.throttle(bytes).await;
+    }
+
+    fn rest(&mut self) -> Option<&mut PushRest> {
+        self.rest.as_mut()
     }
 
     fn of_receiver(&self, failure: Failure) -> Failure {

@@ -36,6 +36,16 @@ pub(super) async fn prepare_as(
     request: &mut PageRequest,
 ) -> Result<(), Failure> {
     let state = host.view(Consistency::Linearizable).await?;
+    prepare_at(host, &state, client, request).await
+}
+
+/// Like `prepare_as`, with a view that the caller has.
+pub(super) async fn prepare_at(
+    host: &Arc<dyn Host>,
+    state: &StateView,
+    client: Option<&RegisteredClient>,
+    request: &mut PageRequest,
+) -> Result<(), Failure> {
     if let Some(client) = client {
         state::require_own_slot(&*state.view, request, client).map_err(for_receiver)?;
     }
@@ -77,7 +87,8 @@ pub(super) fn read_pushed_pages(
 ) -> Result<Vec<Page>, Failure> {
     let mut request = request.clone();
     if request.revision.is_some() {
-        request.revision = (&state.resolve(revision_from(request.revision)?)).into();
+        request.revision =
+            (&state.resolve_of(&request.scope.parse()?, revision_from(request.revision)?)).into();
     }
     state::read_pushed_pages(&*state.view, state.features, &request, state.now.monotonic, hold)
         .map_err(for_receiver)

@@ -24,7 +24,7 @@ impl HealthRules for Rules {
         observation: &Observation<'_>,
     ) -> Result<Vec<Finding>, StateError> {
         let mut findings = Vec::new();
-        for mut watch in list_slots(view, observation.now, |_| true)? {
+        for mut watch in list_slots(view, observation.now, observation.contacts, |_| true)? {
             let absence_ms = expected_absence_ms(view, &watch.client)?;
             // With a maximum lag, an absence stops the writes.
             let is_expected = |mirror: &mut v1::MirrorProgress| {

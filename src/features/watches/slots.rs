@@ -11,16 +11,19 @@ use std::time::Duration;
 use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{SLOT_BYTES_DEFAULT, SLOT_INTERVAL, SLOTS_OF_CLIENT_MAX};
+use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
     ClusterTime, Code, CollectionId, CollectionName, CommitTime, Failure, Index, Name, SetSlot,
 };
+use ratoon_store::catalog;
+use ratoon_store::commits::known_time_of;
 use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::read::contacts::{Contact, Contacts, Subject, is_connected};
 use ratoon_store::stored::{LagGuard, Layer};
 use ratoon_store::tables::UPSTREAMS;
 use ratoon_store::transaction::hooks::ChangeReaders;
 use ratoon_store::transaction::{Transaction, permissions};
-use ratoon_store::{catalog, read};
 
 use crate::tables::{MirrorReport, SLOTS, Slot};
 
@@ -90,33 +93,36 @@ fn is_idle(slot: &Slot, now: CommitTime) -> bool {
 pub fn list_slots(
     view: &dyn View,
     now: CommitTime,
+    contacts: &Contacts,
     may_see: impl Fn(&Name) -> bool,
 ) -> Result<Vec<v1::NamedWatch>, StateError> {
     let slots = Slots::load(view)?.0.into_iter().filter(|(name, _)| may_see(&name.namespace));
-    slots.map(|(name, slot)| describe(view, &name.name, slot, now)).collect()
+    slots.map(|(name, slot)| describe(view, &name, slot, now, contacts)).collect()
 }
 
 /// The slots that cover a collection.
 pub fn list_slots_of(
     view: &dyn View,
     collection: &CollectionName,
+    now: CommitTime,
+    contacts: &Contacts,
 ) -> Result<Vec<v1::NamedWatch>, RequestError> {
     let id = catalog::collection(view, collection)?.collection_id;
-    let now = read::time(view)?;
     let mut slots = Slots::load(view)?.0;
     slots.retain(|(name, slot)| {
         name.namespace == collection.namespace && covers(slot.collection_id, id)
     });
-    slots.into_iter().map(|(name, slot)| Ok(describe(view, &name.name, slot, now)?)).collect()
+    slots.into_iter().map(|(name, slot)| Ok(describe(view, &name, slot, now, contacts)?)).collect()
 }
 
 /// The slots of mirrors in other clusters, the most lagging first.
 pub fn list_remote_mirrors(
     view: &dyn View,
     now: CommitTime,
+    contacts: &Contacts,
     may_see: impl Fn(&Name) -> bool,
 ) -> Result<Vec<v1::NamedWatch>, StateError> {
-    let mut slots = list_slots(view, now, may_see)?;
+    let mut slots = list_slots(view, now, contacts, may_see)?;
     slots.retain(|slot| slot.mirror.is_some());
     slots.sort_by_key(|slot| {
         Reverse(slot.mirror.and_then(|mirror| mirror.lag_ms).unwrap_or(u64::MAX))
@@ -126,24 +132,50 @@ pub fn list_remote_mirrors(
 
 fn describe(
     view: &dyn View,
-    name: &Name,
+    name: &CollectionName,
     slot: Slot,
     now: CommitTime,
+    contacts: &Contacts,
 ) -> Result<v1::NamedWatch, StateError> {
     // After a promotion, the slot stays although its mirror no longer replicates.
     let mirror = match (slot.mirror, slot.scope.parse()) {
         (Some(report), Ok(scope))
             if !UPSTREAMS.get(view, &scope)?.is_some_and(|it| it.is_read_only) =>
         {
-            Some(report.describe(slot.set_at.monotonic, now.monotonic))
+            let reported = report.describe(slot.set_at.monotonic, now.monotonic);
+            // The slot may catch up with a resting mirror between two heartbeats.
+            let is_newer = |contact: &Contact| {
+                contact.silence_ms <= reported.report_age_ms
+                    || (is_connected(contact) && slot.index <= contact.source_index)
+            };
+            let contact = contacts.get(&Subject::slot(name)).filter(is_newer);
+            Some(contact.map_or(reported, idle_progress))
         }
         _ => None,
     };
     let Slot { scope, index, bytes_max, client, lag_ms_max, .. } = slot;
-    let name = name.to_string();
+    let name = name.name.to_string();
     let lost = index < slot.lost_to;
     let unix_ms = slot.set_at.unix.as_millis();
     Ok(v1::NamedWatch { name, scope, index, client, bytes_max, lost, unix_ms, lag_ms_max, mirror })
+}
+
+/// The progress of a mirror that had everything at its last heartbeat.
+fn idle_progress(contact: Contact) -> v1::MirrorProgress {
+    let silence_ms = contact.silence_ms;
+    v1::MirrorProgress {
+        lag_ms: Some(if is_connected(&contact) { 0 } else { silence_ms }),
+        progress_age_ms: silence_ms,
+        report_age_ms: silence_ms,
+    }
+}
+
+impl Slot {
+    /// Whether this log has committed the entry at which a cursor was read, at the cursor's time.
+    pub fn proves(&self, cursor: &FeedCursor) -> bool {
+        self.index == cursor.min_index
+            && self.index_time == Some(ClusterTime::from_millis(cursor.min_ms))
+    }
 }
 
 impl MirrorReport {
@@ -190,6 +222,7 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
         None => new_slot(tx, collection_id, set)?,
     };
 
+    let index_before = slot.index;
     if set.with_content && slot.index < slot.lost_to {
         slot.needs_content = true;
     }
@@ -200,6 +233,10 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
     }
     slot.scope = set.scope.to_string();
     slot.index = slot.index.max(set.index);
+    // This entry has no stored time yet, and no cursor has been read at it.
+    let time = if slot.index < tx.index() { known_time_of(tx, slot.index)? } else { None };
+    let kept = slot.index_time.filter(|_| slot.index == index_before);
+    slot.index_time = time.map(|time| time.monotonic).or(kept);
     slot.set_at = tx.time();
     slot.lag_ms_max = milliseconds(set.lag_max);
     let now = tx.time().monotonic;
@@ -249,6 +286,7 @@ fn new_slot(
         scope: String::new(),
         collection_id,
         index: if set.index == 0 { tx.index() } else { set.index },
+        index_time: None,
         bytes_max: SLOT_BYTES_DEFAULT,
         lost_to: 0,
         client: String::new(),

@@ -18,6 +18,8 @@ pub struct Slot {
     /// The collection that the slot covers; 0: all collections of the namespace.
     pub collection_id: CollectionId,
     pub index: u64,
+    /// The monotonic commit time of `index`, which the store forgets while a reader is idle.
+    pub index_time: Option<ClusterTime>,
     pub bytes_max: u64,
     /// Changes up to this index were deleted in spite of the slot.
     pub lost_to: u64,

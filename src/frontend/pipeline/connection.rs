@@ -17,7 +17,7 @@ use ratoon_api::in_flight::InFlight;
 use ratoon_api::panics;
 use ratoon_model::limits;
 use ratoon_model::types::{Code, Failure, Name, RegisteredClient};
-use ratoon_net::{ClientCertificate, Validity};
+use ratoon_net::{ClientCertificate, Quiet, Validity};
 use ratoon_node::meters;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -52,6 +52,8 @@ pub(crate) struct Connection {
     pub(super) drain: CancellationToken,
     /// Cancelled when `owner` is set.
     pub(super) authenticated: CancellationToken,
+    /// While it lasts, the connection gets no pings, and is not closed as idle.
+    pub(super) quiet: Quiet,
     certificate: OnceLock<Result<ClientCertificate, Failure>>,
     /// The first client that has used the connection, and the connection's slot in that client's
     /// share.
@@ -82,6 +84,7 @@ impl Connection {
             admitted: InFlight::default(),
             drain,
             authenticated: CancellationToken::new(),
+            quiet: Quiet::default(),
             certificate: OnceLock::new(),
             owner: OnceLock::new(),
             flooded: CancellationToken::new(),
@@ -97,6 +100,11 @@ impl Connection {
                 connection.pipeline.log.panicked(connection.address, &failure);
             }
         });
+    }
+
+    /// Expects nothing from the peer until it has had the response of a long poll of this length.
+    pub fn permit_silence(&self, poll: Duration) {
+        self.quiet.set(poll + API_ANSWER_TIMEOUT);
     }
 
     /// Whether the credential belongs to the connection instead of each request.

@@ -5,6 +5,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -115,10 +116,11 @@ pub(super) async fn serve(
 
     let pings = streams.ping_pong().expect("nothing else takes them");
     let coalescer = Coalescer::default();
+    let is_used = AtomicBool::new(false);
     let accepting = async {
         let mut authenticated = pin!(connection.authenticated.cancelled().fuse());
         let mut drain = pin!(connection.drain.cancelled().fuse());
-        let mut peer_gone = pin!(keep_alive(pings, &settings));
+        let mut peer_gone = pin!(keep_alive(pings, &settings, connection, &is_used));
         let mut head_evicted = pin!(heads::supervise(connection, is_head_unfinished));
 
         loop {
@@ -128,6 +130,7 @@ pub(super) async fn serve(
                 () = &mut drain => streams.graceful_shutdown(),
                 accepted = streams.accept() => {
                     let Some(Ok((request, reply))) = accepted else { return };
+                    is_used.store(true, Ordering::Relaxed);
                     start_stream(listener, connection, &coalescer, request, reply);
                 }
                 () = &mut peer_gone => return,
@@ -139,10 +142,26 @@ pub(super) async fn serve(
     coalescer.drive(accepting).await;
 }
 
-/// Sends pings, and returns when one gets no response.
-async fn keep_alive(mut pings: PingPong, settings: &Settings) {
+/// Sends pings, and returns when one gets no response. It drains a connection that nobody uses, because
+/// its pings would cost a site more than its heartbeats.
+async fn keep_alive(
+    mut pings: PingPong,
+    settings: &Settings,
+    connection: &Connection,
+    is_used: &AtomicBool,
+) {
+    let mut unused = Duration::ZERO;
     loop {
         sleep(settings.ping_every).await;
+        let was_used = is_used.swap(false, Ordering::Relaxed) || !connection.admitted.is_empty();
+        unused = if was_used { Duration::ZERO } else { unused + settings.ping_every };
+        if connection.quiet.end().is_some() {
+            continue;
+        }
+        if connection.protocol == Protocol::Grpc && unused >= limits::API_IDLE_TIMEOUT {
+            connection.drain.cancel();
+        }
+
         let Ok(Ok(_)) = timeout(settings.ping_timeout, pings.ping(Ping::opaque())).await else {
             return;
         };

@@ -164,7 +164,7 @@ impl Listener {
         socket: TcpStream,
     ) -> io::Result<Box<dyn Socket>> {
         let socket: Box<dyn Socket> = if self.transport.kind == meters::Protocol::Grpc {
-            Box::new(IdleStream::new(socket, GRPC_IDLE))
+            Box::new(IdleStream::new(socket, GRPC_IDLE).with_quiet(connection.quiet.clone()))
         } else {
             // Ends the event stream of a peer that has vanished.
             socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(HTTP_IDLE))?;

@@ -54,14 +54,15 @@ fn diff_options(
     } else if request.rules.is_none() && !request.update {
         let from: Scope = request.from.parse()?;
         client.require(&from.namespace, Permission::Read)?;
-        Against::Other(from, state.resolve(revision_from(request.from_revision)?))
+        let revision = state.resolve_of(&from, revision_from(request.from_revision)?);
+        Against::Other(from, revision)
     } else {
         return Err(invalid("only the diff of a merge has rules and a direction"));
     };
 
     Ok(DiffOptions {
         against,
-        to: (to, state.resolve(revision)),
+        to: (to.clone(), state.resolve_of(&to, revision)),
         bounds: bounds_from(request.start, request.end)?,
         cursor: cursor_from(request.cursor)?,
         keys_only: request.keys_only,

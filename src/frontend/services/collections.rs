@@ -167,7 +167,8 @@ impl Collections for Services {
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut found = read::details(state.view.as_ref(), &name)?;
             read::recount(state.view.as_ref(), &mut found.collection)?;
-            found.watches = watches::list_slots_of(state.view.as_ref(), &name)?;
+            found.watches =
+                watches::list_slots_of(&*state.view, &name, state.now, &state.contacts)?;
             found.collection.iter_mut().for_each(|collection| conceal(client, collection));
             found.lineage.iter_mut().for_each(|origin| conceal_origin(client, origin));
             found.clones.retain(|clone| may_see(client, Some(clone)));

@@ -69,7 +69,7 @@ impl Services {
                 &*state.view,
                 &name,
                 &request.key,
-                &state.resolve(revision_from(request.revision)?),
+                &state.resolve_in(&name, revision_from(request.revision)?),
             )?;
             found.ok_or_else(|| {
                 Failure::new(Code::RecordNotFound, format!("{name} has no such key"))

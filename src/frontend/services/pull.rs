@@ -69,8 +69,10 @@ pub(super) async fn start(
     let selected = selection.clone();
     let options = ScanOptions { cursor: cursor.clone(), ..ScanOptions::default() };
     let starting = move |state: &StateView, _: &RegisteredClient| {
-        let page =
-            selected.scan(state, ScanOptions { revision: state.resolve(revision), ..options })?;
+        let page = selected.scan(
+            state,
+            ScanOptions { revision: state.resolve_in(&selected.name, revision), ..options },
+        )?;
         Ok((describe::describe(&*state.view, &selected.name)?, page))
     };
     let ((collection, page), _) = reads.read(client.clone(), consistency, starting).await?;

@@ -56,11 +56,17 @@ impl Reads {
     ) -> Messages<T> {
         let state = (stream.boxed(), self.shutdown.clone());
         Box::pin(stream::try_unfold(state, |(mut stream, shutdown)| async move {
-            let next = shutdown.run_until_cancelled(stream.next()).await;
-            let next =
-                next.ok_or_else(|| Failure::new(Code::ShuttingDown, "the node is shutting down"))?;
+            let next = shutdown.run_until_cancelled(stream.next()).await.ok_or_else(shut_down)?;
             Ok(next.transpose()?.map(|item| (item, (stream, shutdown))))
         }))
+    }
+
+    /// Like `until_shutdown`, for a long poll.
+    pub(super) async fn unless_shut_down<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        self.shutdown.run_until_cancelled(work).await.ok_or_else(shut_down)
     }
 
     /// Fails where a read with this consistency would, but reads nothing.
@@ -148,6 +154,10 @@ impl Reads {
         self.handle.confirm_client(client)?;
         Ok(restricted(view, client))
     }
+}
+
+fn shut_down() -> Failure {
+    Failure::new(Code::ShuttingDown, "the node is shutting down")
 }
 
 fn restricted(mut state: StateView, client: &Caller) -> StateView {

@@ -133,7 +133,8 @@ impl Records for Services {
         let collection = name.clone();
         let key = request.key;
         let reading = move |state: &StateView| {
-            Ok(read::get(state.view.as_ref(), &collection, &key, &state.resolve(revision.clone()))?)
+            let revision = state.resolve_in(&collection, revision.clone());
+            Ok(read::get(state.view.as_ref(), &collection, &key, &revision)?)
         };
         let (record, index) = self.reads.read_record(client, consistency, reading).await?;
         let not_found = || Failure::new(Code::RecordNotFound, format!("{name} has no such key"));
@@ -153,7 +154,7 @@ impl Records for Services {
         let digests_only = request.digests_only;
         let revision = revision_from(request.revision)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
-            let revision = state.resolve(revision);
+            let revision = state.resolve_in(&name, revision);
             read::multi_get(state.view.as_ref(), &name, &keys, &revision, digests_only)
                 .map_err(Failure::from)
         };
@@ -172,7 +173,7 @@ impl Records for Services {
         client.require(&name.namespace, Permission::Read)?;
         let mut options = ScanOptions::try_from(request)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
-            options.revision = state.resolve(options.revision);
+            options.revision = state.resolve_in(&name, options.revision);
             read::scan(state.view.as_ref(), &name, &options).map_err(Failure::from)
         };
         let (page, _) = self.reads.read(client, consistency, reading).await?;
@@ -189,7 +190,7 @@ impl Records for Services {
         client.require(&name.namespace, Permission::Read)?;
         let mut options = HistoryOptions::try_from(request)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
-            options.revision = state.resolve(options.revision);
+            options.revision = state.resolve_in(&name, options.revision);
             read::history(state.view.as_ref(), &name, &options).map_err(Failure::from)
         };
         let (page, _) = self.reads.read(client, consistency, reading).await?;

@@ -11,7 +11,7 @@ use ratoon_core::features::mirrors::{
 };
 use ratoon_core::features::watches;
 use ratoon_core::host::Priority;
-use ratoon_model::limits::{API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX};
+use ratoon_model::limits::{API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX, KIB};
 use ratoon_model::proto::collection_from;
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::v1::*;
@@ -26,6 +26,8 @@ use crate::grpc::{Messages, Replications};
 use crate::pipeline::{Caller, spawn};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
+/// The decoded mirrors of a heartbeat, and its response.
+const HEARTBEAT_MEMORY_BYTES: usize = 64 * KIB;
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
 
 impl Services {
@@ -199,25 +201,26 @@ impl Replications for Services {
         self.reads
             .answer(client, request, consistency, |request, state, client| {
                 let replications = if request.scope.is_empty() {
-                    let all = mirrors::list_replications(&*state.view, state.now)?.into_iter();
+                    let all = mirrors::list_replications(&*state.view, state.now, &state.contacts)?
+                        .into_iter();
                     all.filter(|(scope, _)| client.may_monitor(&scope.namespace))
                         .map(|it| it.1)
                         .collect()
                 } else {
                     let scope: Scope = request.scope.parse()?;
                     client.require(&scope.namespace, Permission::Read)?;
-                    vec![mirrors::next_request(&*state.view, &scope, state.now)?.0]
+                    vec![mirrors::next_request(&*state.view, &scope, state.now, &state.contacts)?.0]
                 };
 
                 let pushes = if request.scope.is_empty() && client.require_operate().is_ok() {
-                    mirrors::list_pushes(&*state.view, state.now)?
+                    mirrors::list_pushes(&*state.view, state.now, &state.contacts)?
                 } else {
                     Vec::new()
                 };
 
                 let remote_mirrors = if request.scope.is_empty() {
                     let may_see = |namespace: &_| client.may_monitor(namespace);
-                    watches::list_remote_mirrors(&*state.view, state.now, may_see)?
+                    watches::list_remote_mirrors(&*state.view, state.now, &state.contacts, may_see)?
                 } else {
                     Vec::new()
                 };
@@ -287,6 +290,18 @@ impl Replications for Services {
         request: PollPushRequest,
     ) -> Result<PushState, Failure> {
         self.note_push(client, request).await
+    }
+
+    async fn heartbeat(
+        &self,
+        client: Caller,
+        request: HeartbeatRequest,
+    ) -> Result<HeartbeatResponse, Failure> {
+        client.connection.permit_silence(mirrors::heartbeat_of(request.heartbeat_ms));
+        let _memory = client.budget.hold(HEARTBEAT_MEMORY_BYTES)?;
+        let registered = Arc::new(RegisteredClient::clone(&client));
+        let answering = spawn(mirrors::answer_heartbeat(self.handle.host(), registered, request));
+        self.reads.unless_shut_down(answering).await?
     }
 
     async fn write_pages(

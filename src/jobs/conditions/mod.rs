@@ -25,6 +25,7 @@ use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::{self, HealthCondition};
 use ratoon_model::types::{CommitTime, ConditionCode, Instant, Now, Severity, ShownDuration};
+use ratoon_store::read::contacts::Contacts;
 use slog::Logger;
 
 use self::tracker::{Change, Tracker};
@@ -96,6 +97,7 @@ pub struct Observation<'a> {
     /// The node's state; `None` if the node has no state that it may use.
     pub state: Option<&'a dyn View>,
     pub notes: &'a Notes,
+    pub contacts: &'a Contacts,
     pub local_time: Now,
     pub now: CommitTime,
     /// See `ScrubOptions::every`.

@@ -30,6 +30,7 @@ use ratoon_raft::{Answer, ClientRequest, Condition, Executed, Input, Route};
 use ratoon_replica::{LiveState, StateView, calls};
 use ratoon_snapshot_proto::receiver;
 use ratoon_store::Features;
+use ratoon_store::read::contacts::Contacts;
 use slog::Logger;
 
 use crate::conditions::{HealthRules, Observation};
@@ -139,7 +140,8 @@ pub trait Host: Clock {
         endpoint: &str,
         request: v1::AnnounceTakeOverRequest,
     ) -> Result<v1::AnnounceTakeOverResponse, Failure>;
-    /// A client of another cluster. It connects when it is first used.
+    /// A client of another cluster. It connects when it is first used. If the profile has a
+    /// heartbeat, the client takes a silence of that length as normal.
     fn connect(&self, profile: &v1::Remote) -> Result<Arc<dyn Remote>, Failure>;
     /// The limit on this node's bulk data, bytes per second; 0: none.
     fn bulk_rate(&self) -> u64;
@@ -206,6 +208,11 @@ impl dyn Host {
         self.live().health().mark().map(|mark| mark.index)
     }
 
+    /// The last heartbeats of idle mirrors.
+    pub fn contacts(&self) -> Contacts {
+        self.live().contacts(self.instant())
+    }
+
     /// What a feature keeps in the memory of this node. See `Service::new_notes`.
     pub fn notes<T: Any>(&self) -> &T {
         self.jobs().notes.get()
@@ -228,7 +235,7 @@ impl dyn Host {
             Consistency::Stale { min_index: 0 } => {}
             Consistency::Stale { min_index } => self.wait_until_applied(min_index).await?,
         }
-        StateView::new(self.state()?, self.features(), self.now(), consistency)
+        StateView::new(self.state()?, self.live(), (self.now(), self.instant()), consistency)
     }
 
     /// Returns once the leader has applied the request. This node may apply it later.
@@ -259,6 +266,7 @@ impl dyn Host {
             status,
             state: state.as_deref(),
             notes: &self.jobs().notes,
+            contacts: &self.contacts(),
             local_time: self.local_time(),
             now: self.now(),
             scrub_every: self.options().scrub.every,

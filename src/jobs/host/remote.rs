@@ -22,6 +22,10 @@ pub trait Remote: Send + Sync {
     /// The profile, with the authority and the endpoints that the other cluster has announced since.
     fn profile(&self) -> v1::Remote;
 
+    /// The long poll of all idle mirrors, in both directions.
+    async fn heartbeat(&self, call: v1::HeartbeatRequest)
+    -> Result<v1::HeartbeatResponse, Failure>;
+
     // The calls for which the other cluster is the source.
     fn pages(&self, meter: Meter) -> Box<dyn PageStream>;
     fn chunks(&self, namespace: &Name, options: TransferOptions) -> Arc<dyn ChunkSource>;

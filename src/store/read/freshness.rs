@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use ratoon_api::parse::milliseconds;
 use ratoon_model::kv::View;
-use ratoon_model::types::{Code, CollectionName, Failure, Revision, ShownDuration};
+use ratoon_model::types::{
+    Code, CollectionName, CommitTime, Failure, Revision, Scope, ShownDuration,
+};
 
+use super::contacts::Contacts;
 use crate::error::{RequestError, StateError};
 use crate::stored::Upstream;
 use crate::tables::{APPLIED, UPSTREAMS};
@@ -17,7 +20,33 @@ pub fn require_fresh(
     name: &CollectionName,
     revision: &Revision,
 ) -> Result<(), RequestError> {
-    let upstream = governing_upstream(view, name)?;
+    let upstream = governing_upstream(view, name)?.map(|(_, upstream)| upstream);
+    require_fresh_upstream(view, name, upstream, revision, None)
+}
+
+/// Whether the heartbeats of an idle mirror show that it is as fresh as a read requires.
+pub fn is_fresh_by_contact(
+    view: &dyn View,
+    name: &CollectionName,
+    revision: &Revision,
+    now: CommitTime,
+    contacts: &Contacts,
+) -> bool {
+    let Ok(Some((scope, upstream))) = governing_upstream(view, name) else { return false };
+    let Some(content) = upstream.content else { return false };
+    let Some(contact) = contacts.of_mirror(&scope, content.index) else { return false };
+    let upstream = Upstream { content: Some(content.confirmed_by(&contact, now)), ..upstream };
+    require_fresh_upstream(view, name, Some(upstream), revision, Some(now)).is_ok()
+}
+
+/// The age is that at `now`, or else at the last entry.
+fn require_fresh_upstream(
+    view: &dyn View,
+    name: &CollectionName,
+    upstream: Option<Upstream>,
+    revision: &Revision,
+    now: Option<CommitTime>,
+) -> Result<(), RequestError> {
     let is_writable = !upstream.is_some_and(|upstream| upstream.is_read_only);
     if is_writable && matches!(revision, Revision::Within(_)) {
         // A collection that accepts writes always has the newest content.
@@ -33,7 +62,8 @@ pub fn require_fresh(
     };
 
     let applied = APPLIED.read(view)?;
-    let age = applied.time.assumed - content.at + Duration::from_millis(content.age_ms);
+    let age =
+        now.unwrap_or(applied.time).assumed - content.at + Duration::from_millis(content.age_ms);
     let reached = content.source_index;
     match *revision {
         Revision::SourceIndex(index) if reached < index => {
@@ -60,11 +90,14 @@ pub fn require_fresh(
 fn governing_upstream(
     view: &dyn View,
     name: &CollectionName,
-) -> Result<Option<Upstream>, StateError> {
-    let of_namespace = UPSTREAMS.get(view, &(&name.namespace).into())?;
-    let of_collection = UPSTREAMS.get(view, &name.into())?;
-    let is_read_only = |upstream: Option<Upstream>| upstream.is_some_and(|it| it.is_read_only);
-    if is_read_only(of_namespace) && !is_read_only(of_collection) {
+) -> Result<Option<(Scope, Upstream)>, StateError> {
+    let of = |scope: Scope| Ok::<_, StateError>(UPSTREAMS.get(view, &scope)?.map(|it| (scope, it)));
+    let of_namespace = of((&name.namespace).into())?;
+    let of_collection = of(name.into())?;
+    let is_read_only = |found: &Option<(Scope, Upstream)>| {
+        found.as_ref().is_some_and(|(_, upstream)| upstream.is_read_only)
+    };
+    if is_read_only(&of_namespace) && !is_read_only(&of_collection) {
         return Ok(of_namespace);
     }
     Ok(of_collection.or(of_namespace))

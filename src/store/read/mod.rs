@@ -2,6 +2,7 @@
 //!
 //! A view shows the state at one applied index.
 
+pub mod contacts;
 pub mod describe;
 mod freshness;
 mod history;
@@ -20,6 +21,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use freshness::is_fresh_by_contact;
 use lookup::Lookup;
 use merge_iterator::VisibleRecord;
 use ratoon_model::codec::keys::decode_keyring;

@@ -131,6 +131,8 @@ pub struct Upstream {
 /// How recent the content of a copy is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
 pub struct Freshness {
+    /// The entry that has published it.
+    pub index: u64,
     pub source_index: u64,
     /// When it was published here, by the assumed clock.
     pub at: ClusterTime,

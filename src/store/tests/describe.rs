@@ -57,7 +57,13 @@ fn a_description_lists_tags_clones_and_watches() {
 
     let details = read::details(&replica.view(), &collection("c")).unwrap();
     assert_eq!(details.tags, 2);
-    let watches = ratoon_watches::list_slots_of(&replica.view(), &collection("c")).unwrap();
+    let watches = ratoon_watches::list_slots_of(
+        &replica.view(),
+        &collection("c"),
+        replica.state.time(),
+        &Default::default(),
+    )
+    .unwrap();
     assert_eq!(Vec::from_iter(watches.iter().map(|watch| &watch.name)), ["all", "own"]);
     assert_eq!(details.clones, ["d", "e"].map(|name| (&collection(name)).into()));
     let tags = read::list_tags(&replica.view(), &collection("c")).unwrap();

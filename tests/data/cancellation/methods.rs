@@ -127,6 +127,7 @@ fn administration() -> Vec<Method> {
         replication(&(&trial.items).into());
         push(Default::default(), |_replication| ());
         poll_push(&(&trial.items).into(), None);
+        heartbeat(Default::default());
     }
 }
 

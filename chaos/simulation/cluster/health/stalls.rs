@@ -168,12 +168,13 @@ impl Run {
         let cluster = &self.world.clusters[site];
         let view = cluster.reference().newest();
         let now = read::time(&*view).unwrap();
+        let contacts = cluster.contacts();
         let mut progress =
             BTreeMap::from([(Activity::Writes, self.acknowledged[site].load(Relaxed))]);
         for node in cluster.members() {
             progress.insert(Activity::Replica(node), cluster.replica_progress(node));
         }
-        for (_, replication) in mirrors::list_replications(&*view, now).unwrap() {
+        for (_, replication) in mirrors::list_replications(&*view, now, &contacts).unwrap() {
             let follows = !matches!(
                 replication.state(),
                 ReplicationState::Promoted | ReplicationState::Fenced
@@ -186,7 +187,7 @@ impl Run {
                 );
             }
         }
-        for push in mirrors::list_pushes(&*view, now).unwrap() {
+        for push in mirrors::list_pushes(&*view, now, &contacts).unwrap() {
             if push.is_mirror {
                 let received = push.received.unwrap_or_default().wire_bytes;
                 let target = format!("{}:{}", push.remote, push.scope);

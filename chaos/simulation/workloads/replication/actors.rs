@@ -83,6 +83,7 @@ impl Replications {
             let remote = v1::Remote {
                 name: "other".into(),
                 endpoints: "other:1".into(),
+                heartbeat_ms: *self.random.pick(&[0, 1_000]),
                 ..Default::default()
             };
             return Some(Command::set_remote(remote, false));

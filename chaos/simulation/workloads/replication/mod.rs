@@ -22,7 +22,7 @@ use ratoon_history::random::Random;
 use ratoon_model::kv::View;
 use ratoon_model::proto::failure_from_proto;
 use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage};
-use ratoon_model::proto::v1::ReplicationState;
+use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{Code, Command, Index, Scope};
 use watcher::Watcher;
 
@@ -130,6 +130,11 @@ impl Replications {
                 let replica = some_replica(&world.clusters[site], &mut self.random);
                 self.oracle.check_past(site, &*replica, &mut self.random, figures)
             }
+            5 => {
+                let site = self.random.below(2) as usize;
+                let shown = self.shown(&world.clusters[site]).unwrap_or_default();
+                self.oracle.check_heartbeat(site, &shown)
+            }
             _ => Ok(()),
         }
     }
@@ -151,7 +156,8 @@ impl Replications {
         let Some((page, previous)) = self.old_pages[site].take() else { return Ok(()) };
         let view = cluster.reference().newest();
         let scope = &self.plan.scope;
-        if let Ok((_, Some(request))) = mirrors::next_request(&*view, scope, read::time(&*view)?)
+        if let Ok((_, Some(request))) =
+            mirrors::next_request(&*view, scope, read::time(&*view)?, &cluster.contacts())
             && !request.fence_only
             && request.cursor.is_some_and(|cursor| cursor != previous)
         {
@@ -162,9 +168,16 @@ impl Replications {
         Ok(())
     }
 
+    /// The replication of a cluster, with what its heartbeats have confirmed.
+    fn shown(&self, cluster: &Cluster) -> Option<v1::Replication> {
+        let view = cluster.reference().newest();
+        let now = read::time(&*view).ok()?;
+        Some(mirrors::next_request(&*view, &self.plan.scope, now, &cluster.contacts()).ok()?.0)
+    }
+
     /// What is still missing for convergence: a receiver must have everything from before the calm phase.
-    fn unfinished(&self, ends: [Index; 2]) -> Option<String> {
-        let replications = [0, 1].map(|at| self.oracle.replication(at));
+    fn unfinished(&self, world: &World, ends: [Index; 2]) -> Option<String> {
+        let replications = [0, 1].map(|at| self.shown(&world.clusters[at]).unwrap_or_default());
         let has_all = |at: usize| {
             matches!(
                 replications[at].state(),
@@ -235,7 +248,7 @@ impl Workload for Replications {
 
     fn finish(&mut self, world: &mut World, stage: Stage) -> Result<Option<String>> {
         let ends = *self.calm_since.get_or_insert(self.indexes);
-        let missing = if stage == Stage::Converge { self.unfinished(ends) } else { None };
+        let missing = if stage == Stage::Converge { self.unfinished(world, ends) } else { None };
         if missing.is_some() {
             self.tick(world)?;
         } else if stage == Stage::Leave {

@@ -205,7 +205,8 @@ impl Oracle {
         let now = self.content(view, NAMESPACE)?;
         let now = if now == *before { before.clone() } else { Rc::new(now) };
         let replication =
-            mirrors::next_request(view, &self.plan.scope, read::time(view)?).map(|it| it.0);
+            mirrors::next_request(view, &self.plan.scope, read::time(view)?, &Default::default())
+                .map(|it| it.0);
         let cluster = &mut self.clusters[at];
         cluster.past.push(now.clone());
         let time = read::time(view)?;
@@ -260,6 +261,21 @@ impl Oracle {
             ensure!(
                 is_permitted,
                 "readers of {name} see a change that is not published: {old:?} -> {new:?}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that the source of a mirror really was unchanged up to the index that a heartbeat has confirmed.
+    pub fn check_heartbeat(&self, at: usize, shown: &v1::Replication) -> Result<()> {
+        let is_confirmed = shown.source_index > self.replication(at).source_index;
+        if is_confirmed && shown.state() == ReplicationState::Following {
+            let copy = self.now(at);
+            let source = self.at(1 - at, shown.source_index);
+            ensure!(
+                self.is_copy(copy, source, self.plan.expiring == 0),
+                "a heartbeat has missed a change up to {}: {copy:?}, {source:?}",
+                shown.source_index
             );
         }
         Ok(())

@@ -79,7 +79,7 @@ impl Watcher {
         }
         let Some(cursor) = &mut self.cursor else {
             if !self.is_latest
-                || watches::list_slots(&*view, read::time(&*view)?, |_| true)?
+                || watches::list_slots(&*view, read::time(&*view)?, &Default::default(), |_| true)?
                     .iter()
                     .any(|slot| slot.name == "watch")
             {

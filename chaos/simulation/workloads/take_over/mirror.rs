@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use ratoon_core::features::mirrors;
+use ratoon_core::store::read::contacts::Contacts;
 use ratoon_core::store::read::{self, describe};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
@@ -45,8 +46,12 @@ pub fn content(view: &dyn View, namespace: &str) -> Result<Content> {
     Ok(all.map(|(collection, record)| ((collection.name, record.key), record.value)).collect())
 }
 
-pub fn replication(view: &dyn View) -> Option<v1::Replication> {
-    Some(mirrors::list_replications(view, read::time(view).ok()?).ok()?.pop()?.1)
+fn replication(view: &dyn View) -> Option<v1::Replication> {
+    confirmed_replication(view, &Contacts::default())
+}
+
+pub fn confirmed_replication(view: &dyn View, contacts: &Contacts) -> Option<v1::Replication> {
+    Some(mirrors::list_replications(view, read::time(view).ok()?, contacts).ok()?.pop()?.1)
 }
 
 /// Sends the next command that the mirror still needs, if any.

@@ -207,7 +207,8 @@ impl TakeOver {
         {
             return Ok(Some("a client is not served by the new epoch".to_owned()));
         }
-        let replication = mirror::replication(&*receiver).unwrap_or_default();
+        let contacts = world.clusters[self.current(SITE)].contacts();
+        let replication = mirror::confirmed_replication(&*receiver, &contacts).unwrap_or_default();
         let is_current = self.mirror.is_none()
             || replication.source_index >= successor.reference().first_index();
         // Only an operator can fix a mirror of a namespace that was created in the lost part of the history.

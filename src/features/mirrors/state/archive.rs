@@ -45,10 +45,12 @@ use super::source::AnswerBudget;
 pub fn hold_sources(view: &dyn View, holds: &mut Holds) -> Result<(), StateError> {
     for (_, row) in all_pushes(view)? {
         let Some(hold) = row.hold else { continue };
-        // Later entries may share the millisecond of the hold.
-        let limit =
-            last_commit(view, ClusterTime::from_millis(hold.monotonic_ms.saturating_sub(1)))?
-                .unwrap_or_default();
+        let last_by = |ms| last_commit(view, ClusterTime::from_millis(ms));
+        let limit = match last_by(hold.monotonic_ms)? {
+            Some(commit) if commit.index <= hold.index => commit,
+            // Later entries share the millisecond of the hold.
+            _ => last_by(hold.monotonic_ms.saturating_sub(1))?.unwrap_or_default(),
+        };
         let lowest = holds.horizons.entry(CollectionId(row.scope_id)).or_insert(limit);
         *lowest = limit.min(*lowest);
     }
@@ -239,11 +241,14 @@ impl Replay<'_> {
         loop {
             let changes = record_feed(self.view, &self.scope, &cursor, size)?;
             cursor = changes.cursor;
+            // The hold must pass a deletion, too, or its space would not be freed.
+            let is_due = !changes.events.is_empty();
             let rows = changes.events.into_iter().filter_map(lasting_row);
             let page = Page {
                 previous: pages.last().map_or(&request.cursor, |last| &last.cursor).clone(),
                 cursor: Some(cursor.clone()),
                 caught_up: changes.caught_up,
+                is_due,
                 rows: rows.filter(|row| request.wants_type(&row.content_type)).collect(),
                 ..self.header.clone()
             };

@@ -38,7 +38,7 @@ pub fn change_replication(
     action: ReplicationAction,
 ) -> Result<(), RequestError> {
     let mut replication = require_replication(tx, scope)?;
-    let state = status::state(&replication, tx.time());
+    let state = status::state_for_command(tx, &replication)?;
     let explained = |refusal| explain(refusal, scope, state);
     if matches!(action, ReplicationAction::Promote | ReplicationAction::ForcePromote) {
         replication.require_files_to_promote(scope)?;
@@ -57,8 +57,8 @@ pub fn change_replication(
         }
         ReplicationAction::Promote if replication.is_pushed_mirror() => {
             let message = format!("{scope} cannot fence its source, which pushes to it");
-            let hint = "run `ratoon mirror fence` there, wait until the lag is shorter than \
-                        the time since then, and promote with --force";
+            let hint = "run `ratoon mirror fence` there, wait until `ratoon mirror list` here says \
+                        so and shows a lag shorter than the time since then, and promote with --force";
             return Err(refused(message, hint));
         }
         ReplicationAction::Promote => {
@@ -192,7 +192,7 @@ pub fn fence(
         freeze(tx, scope, &mut replication)?;
     }
     if let Some((_, slot)) = by {
-        let state = status::state(&replication, tx.time());
+        let state = status::state_for_command(tx, &replication)?;
         let claimed = replication.phase().claim_fence(slot.as_str());
         replication.set_phase(&claimed.map_err(|refusal| explain(refusal, scope, state))?);
     }

@@ -29,6 +29,7 @@ pub(crate) mod quota;
 mod ranges;
 mod receive;
 pub(crate) mod reservations;
+pub(crate) mod rest;
 mod senders;
 pub mod source;
 mod staging;
@@ -58,6 +59,7 @@ use crate::state::messages::Published;
 use crate::tables::{REMOTES, REPLICATIONS};
 
 pub use pushes::{PushTarget, list_pushes, needs_operator, push_row, pushed_mirrors};
+pub use rest::heartbeat_of;
 pub use senders::writers_of;
 pub use source::{
     Preparation, is_idle, prepare, read_pages, read_pushed_pages, require_own_slot,
@@ -82,8 +84,8 @@ pub fn find_replication(view: &dyn View, scope: &Scope) -> Result<Option<Replica
 /// Writes a replication, and what the store must know of it.
 pub fn store_replication(tx: &mut Transaction<'_>, scope: &Scope, replication: &Replication) {
     let content = replication.published_in_epoch().map(|published| {
-        let Published { source_index, at_ms, age_ms, term, .. } = published;
-        Freshness { source_index, at: ClusterTime::from_millis(at_ms), age_ms, term }
+        let Published { index, source_index, at_ms, age_ms, term, .. } = published;
+        Freshness { index, source_index, at: ClusterTime::from_millis(at_ms), age_ms, term }
     });
     let upstream = Upstream {
         is_read_only: replication.is_read_only(),

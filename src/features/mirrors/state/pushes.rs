@@ -7,8 +7,8 @@
 //! | a mirror | until an operator drops it | each leader continues to push |
 //! | a single copy | until it succeeds, or an operator drops it | a failure outlives its command |
 //!
-//! The job that pushes reports to its row every few seconds. A row without reports counts as
-//! disconnected, so a job that hangs or has died cannot look healthy.
+//! The job that pushes reports to its row every few seconds, unless the mirror rests. A row without
+//! reports or heartbeats counts as disconnected, so a job that hangs or has died cannot look healthy.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use ratoon_model::proto::internal::v1::ReportPush;
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{Code, CollectionId, CommitTime, Failure, Index, Name, Retry, Scope};
 use ratoon_store::error::{RequestError, StateError, limit_reached};
+use ratoon_store::read::contacts::{Contact, Contacts, Subject, arrival_of};
 use ratoon_store::transaction::Transaction;
 use ratoon_store::{catalog, read};
 use ratoon_watches::feed::short_hash;
@@ -29,7 +30,7 @@ use ratoon_watches::slots;
 use super::archive::{accept_loss, advance_hold, new_hold, rewind_hold};
 use super::messages::PushRow;
 use super::refused;
-use super::status::{SILENCE_MAX, age, remote};
+use super::status::{age, is_silent, remote};
 use crate::tables::PUSHES;
 
 /// Where a push goes. It identifies the push at its sender.
@@ -78,12 +79,20 @@ pub fn pushed_mirrors(view: &dyn View) -> Result<Vec<(PushTarget, Index)>, State
     Ok(mirrors.map(|(target, row)| (target, row.started_index)).collect())
 }
 
-pub fn list_pushes(view: &dyn View, now: CommitTime) -> Result<Vec<v1::Replication>, StateError> {
+pub fn list_pushes(
+    view: &dyn View,
+    now: CommitTime,
+    contacts: &Contacts,
+) -> Result<Vec<v1::Replication>, StateError> {
     let applied = read::applied(view)?;
-    Ok(all_pushes(view)?
-        .into_iter()
-        .map(|(target, row)| row.describe(&target, applied, now))
-        .collect())
+    let described = all_pushes(view)?.into_iter().map(|(target, row)| {
+        let slot = row.source().parse().map(|source: Scope| source.with_name(target.slot()));
+        let contact = slot.ok().and_then(|slot| contacts.get(&Subject::slot(&slot)));
+        // An earlier mirror with the same target had the same slot.
+        let contact = contact.filter(|contact| contact.source_index >= row.started_index);
+        row.describe(&target, applied, now, contact)
+    });
+    Ok(described.collect())
 }
 
 /// Whether a push stays stuck after this failure until an operator removes its cause.
@@ -120,7 +129,7 @@ impl PushRow {
         self.options.as_ref().map_or("", |options| &options.source)
     }
 
-    fn state(&self, silence: Duration) -> ReplicationState {
+    fn state(&self, is_silent: bool) -> ReplicationState {
         match self.failure.clone().map(failure_from_proto) {
             _ if self.is_paused => ReplicationState::Paused,
             Some(failure) if failure.retry == Retry::Never && !self.is_mirror() => {
@@ -129,7 +138,7 @@ impl PushRow {
             Some(failure) if failure.code == Code::Diverged => ReplicationState::Diverged,
             Some(failure) if needs_operator(&failure) => ReplicationState::Degraded,
             Some(_) => ReplicationState::Disconnected,
-            None if silence > SILENCE_MAX => ReplicationState::Disconnected,
+            None if is_silent => ReplicationState::Disconnected,
             None => self
                 .replication
                 .as_ref()
@@ -137,9 +146,30 @@ impl PushRow {
         }
     }
 
-    fn describe(self, target: &PushTarget, applied: Index, now: CommitTime) -> v1::Replication {
+    /// Makes this copy of the row show what a heartbeat has confirmed since.
+    fn apply_contact(&mut self, contact: &Contact, now: CommitTime) {
+        self.contact_ms = self.contact_ms.max(arrival_of(contact, now).as_millis());
+        if let Some(replication) = &mut self.replication
+            && replication.source_index <= contact.source_index
+        {
+            replication.source_index = contact.source_index;
+            replication.source_unix_ms = contact.source_unix_ms;
+        }
+    }
+
+    fn describe(
+        mut self,
+        target: &PushTarget,
+        applied: Index,
+        now: CommitTime,
+        contact: Option<Contact>,
+    ) -> v1::Replication {
+        if let Some(contact) = &contact {
+            self.apply_contact(contact, now);
+        }
         let silence = age(self.contact_ms, now);
-        let state = self.state(silence);
+        let state = self.state(is_silent(self.contact_ms, contact, now));
+
         let options = self.options.unwrap_or_default();
         let replication = self.replication.unwrap_or_default();
         let age_ms = replication.age_ms.saturating_add(milliseconds(silence));

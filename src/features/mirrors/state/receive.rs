@@ -63,7 +63,7 @@ const COMPARISON_COST_BYTES: usize = 4;
 /// The names for clones of lost writes. They are few, because the source decides when one is made.
 const LOST_SUFFIXES: [&str; 3] = ["lost", "lost-2", "lost-3"];
 /// No index, time or size of a real cluster is larger, and sums of such numbers cannot overflow.
-const NUMBER_MAX: u64 = 1 << 53;
+pub(super) const NUMBER_MAX: u64 = 1 << 53;
 
 /// Validates the rows, catalog and ranges of a page. The page comes from another cluster, so
 /// nothing in it is trusted.

@@ -44,8 +44,8 @@ use ratoon_store::read::read_view::{ReadView, resolve};
 use ratoon_store::stored::{Applied, FreezeReason, Layer};
 use ratoon_store::tables::{APPLIED, CLUSTER, COUNTERS};
 use ratoon_store::{Features, catalog, gaps};
-use ratoon_watches::feed::{FeedEvent, cursor_after, feed, is_unprovable, short_hash};
-use ratoon_watches::tables::SLOTS;
+use ratoon_watches::feed::{FeedEvent, cursor_after, feed, is_outdated, is_unprovable, short_hash};
+use ratoon_watches::tables::{SLOTS, Slot};
 
 use super::archive::Replay;
 use super::messages::wanted_range::Kind;
@@ -54,6 +54,7 @@ use super::messages::{
     WantedRange,
 };
 use super::ranges::{ClockOffset, REFINED_SIZE, RangeRead, RangeSum, advance, page_size, want};
+use super::rest::{REST_MAX, may_skip};
 use super::{collections_of, find_replication, refused};
 
 /// How much one sum covers.
@@ -177,10 +178,19 @@ fn slot_commands(
         SLOT_INTERVAL
     };
 
+    // The slot stays at the receiver's published content, not at its cursor. If the receiver is promoted
+    // by force, this cluster needs its own changes since that content in order to become a mirror.
+    let index = match (request.published_index, &request.cursor) {
+        (0, Some(cursor)) => cursor.index.saturating_sub(1),
+        (published, _) => published,
+    };
+
     let mut commands = Vec::new();
     if let Some(slot) = SLOTS.get(view, &scope.with_name(name.clone()))? {
         let is_for_other_collection =
             slot.collection_id != CollectionId(cursor_after(view, &scope, 0)?.scope_id);
+        let is_resting = request.may_rest && slot.index >= index;
+        let interval = if is_resting { 2 * REST_MAX } else { interval };
         let is_recent = || now < slot.set_at.monotonic + interval;
         let has_first_content = published_ms > 0
             && slot.mirror.is_some_and(|report| report.published_at == ClusterTime::ZERO);
@@ -192,12 +202,6 @@ fn slot_commands(
         }
     }
 
-    // The slot stays at the receiver's published content, not at its cursor. If the receiver is promoted
-    // by force, this cluster needs its own changes since that content in order to become a mirror.
-    let index = match (request.published_index, &request.cursor) {
-        (0, Some(cursor)) => cursor.index.saturating_sub(1),
-        (published, _) => published,
-    };
     let slot = SetSlot {
         lag_max: Duration::from_millis(lag_ms_max),
         published_at: ClusterTime::from_millis(published_ms),
@@ -303,7 +307,11 @@ pub fn read_pushed_pages(
         Some(hold) => {
             Replay { view, scope: source.scope, hold, header: source.header }.read(request)?
         }
-        None => source.read()?,
+        None => {
+            let mut pages = source.read()?;
+            pages[0].is_due = may_skip(request, &pages) && source.is_page_due()?;
+            pages
+        }
     };
 
     pages[0].lineage = lineage;
@@ -502,6 +510,7 @@ impl Source<'_> {
         // everything. It gets the changes first, which normally leave no difference to repair.
         if let Some(cursor) = &self.header.cursor
             && is_unprovable(cursor, self.view)?
+            && !self.slot()?.is_some_and(|slot| slot.proves(cursor))
         {
             self.header.has_gap = true;
             self.wanted.clear();
@@ -521,6 +530,19 @@ impl Source<'_> {
                 return Ok(pages);
             }
         }
+    }
+
+    /// The receiver's slot.
+    fn slot(&self) -> Result<Option<Slot>, RequestError> {
+        let Ok(name) = Name::parse("slot", &self.request.slot) else { return Ok(None) };
+        Ok(SLOTS.get(self.view, &self.scope.with_name(name))?)
+    }
+
+    /// Whether a receiver that has all changes needs an empty page. Without a slot, nothing would keep
+    /// its position valid while it rests.
+    fn is_page_due(&self) -> Result<bool, RequestError> {
+        let Some(cursor) = self.first_cursor()? else { return Ok(true) };
+        Ok(self.slot()?.is_none() || is_outdated(self.view, &self.scope, &cursor)?)
     }
 
     /// Where the answer begins in the feed. A copy of a fixed revision does not read the feed.

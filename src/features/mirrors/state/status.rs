@@ -27,7 +27,9 @@ use ratoon_model::types::{
 };
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
+use ratoon_store::read::contacts::{Contact, Contacts, is_connected};
 use ratoon_store::tables::CLUSTER;
+use ratoon_store::transaction::Transaction;
 
 use super::messages::wanted_range::Kind;
 use super::messages::{Page, PageRequest, Published, Replication, WantedRange};
@@ -38,6 +40,9 @@ use crate::tables::REMOTES;
 
 /// Timeout: a replication that receives nothing for this time counts as disconnected.
 pub(super) const SILENCE_MAX: Duration = REPLICATION_HEARTBEAT.saturating_mul(15);
+/// How late a publication may be. This includes the time until a mirror rests, and until
+/// its contact has reached all nodes.
+const DELAY_MAX: Duration = REPLICATION_HEARTBEAT.saturating_mul(3);
 /// The size limit for the wanted ranges in one request.
 const REQUEST_BYTES: usize = 32 * KIB;
 
@@ -51,8 +56,9 @@ pub fn remote(view: &dyn View, name: &str) -> Result<v1::Remote, RequestError> {
 /// Lists the remotes without their keys and certificates.
 pub fn list_remotes(view: &dyn View) -> Result<Vec<v1::Remote>, StateError> {
     let remotes = REMOTES.scan().rows(view).map(|row| {
-        let v1::Remote { name, endpoints, server_name, is_suspended, .. } = row?.1;
-        Ok(v1::Remote { name, endpoints, server_name, is_suspended, ..v1::Remote::default() })
+        let v1::Remote { name, endpoints, server_name, is_suspended, heartbeat_ms, .. } = row?.1;
+        let empty = v1::Remote::default();
+        Ok(v1::Remote { name, endpoints, server_name, is_suspended, heartbeat_ms, ..empty })
     });
     remotes.collect()
 }
@@ -82,9 +88,10 @@ pub fn next_request(
     view: &dyn View,
     scope: &Scope,
     now: CommitTime,
+    contacts: &Contacts,
 ) -> Result<(v1::Replication, Option<PageRequest>), RequestError> {
     let replication = require_replication(view, scope)?;
-    let status = describe(view, scope, &replication, now)?;
+    let status = describe(view, scope, replication.clone(), now, contacts)?;
     if !replication.is_active() {
         return Ok((status, None));
     }
@@ -122,6 +129,7 @@ pub fn next_request(
         fence_only,
         asked_ms: if replication.is_pushed_mirror() { now.assumed.as_millis() } else { 0 },
         sender: replication.sender().cloned().unwrap_or_default(),
+        may_rest: replication.may_rest(view, now)?,
         ..PageRequest::default()
     };
     Ok((status, Some(request)))
@@ -210,9 +218,10 @@ pub fn is_same_request(early: &PageRequest, real: &PageRequest) -> bool {
 pub fn list_replications(
     view: &dyn View,
     now: CommitTime,
+    contacts: &Contacts,
 ) -> Result<Vec<(Scope, v1::Replication)>, StateError> {
     let described = |scope, replication| {
-        Some(describe(view, &scope, &replication, now).map(|status| (scope, status)))
+        Some(describe(view, &scope, replication, now, contacts).map(|status| (scope, status)))
     };
     select_replications(view, None, described)?.into_iter().collect()
 }
@@ -230,26 +239,43 @@ impl Published {
         age(self.at_ms, now) + Duration::from_millis(self.age_ms)
     }
 
-    /// Whether the next publication is not overdue. An idle source only sends heartbeats.
-    fn is_recent(&self, now: CommitTime) -> bool {
-        age(self.at_ms, now) <= Duration::from_millis(self.age_ms) + 2 * REPLICATION_HEARTBEAT
+    /// Whether the next publication or heartbeat is not overdue.
+    fn is_recent(&self, now: CommitTime, contact: Option<Contact>) -> bool {
+        contact.is_some_and(|contact| is_connected(&contact))
+            || age(self.at_ms, now) <= Duration::from_millis(self.age_ms) + DELAY_MAX
     }
 }
 
+/// The state for a command, which cannot see heartbeats. A mirror that could rest counts as following,
+/// because its job commits a failure as soon as it misses one.
+pub(super) fn state_for_command(
+    tx: &Transaction<'_>,
+    replication: &Replication,
+) -> Result<ReplicationState, StateError> {
+    if replication.may_rest(tx, tx.time())? {
+        return Ok(ReplicationState::Following);
+    }
+    Ok(state(replication, tx.time(), None))
+}
+
 /// The state that operators see.
-pub(super) fn state(replication: &Replication, now: CommitTime) -> ReplicationState {
+fn state(replication: &Replication, now: CommitTime, contact: Option<Contact>) -> ReplicationState {
     match replication.phase() {
         Phase::Promoted | Phase::ForcePromoted { .. } => ReplicationState::Promoted,
         Phase::Fenced(_) => ReplicationState::Fenced,
         Phase::Copy if replication.failure.is_some() => ReplicationState::Failed,
         Phase::Copy => ReplicationState::Copied,
         Phase::Fetching | Phase::Mirror | Phase::Promoting | Phase::FailingBack(_) => {
-            receiving_state(replication, now)
+            receiving_state(replication, now, contact)
         }
     }
 }
 
-fn receiving_state(replication: &Replication, now: CommitTime) -> ReplicationState {
+fn receiving_state(
+    replication: &Replication,
+    now: CommitTime,
+    contact: Option<Contact>,
+) -> ReplicationState {
     if replication.is_paused && !replication.has_diverged() {
         return ReplicationState::Paused;
     }
@@ -260,18 +286,22 @@ fn receiving_state(replication: &Replication, now: CommitTime) -> ReplicationSta
             _ => ReplicationState::Degraded,
         };
     }
-    let silence = age(replication.contact_ms, now);
-    if silence > SILENCE_MAX {
+    if is_silent(replication.contact_ms, contact, now) {
         return ReplicationState::Disconnected;
     }
     let Some(published) = replication.published_in_epoch() else {
         return ReplicationState::Bootstrapping;
     };
-    if replication.phase().is_mirror() && published.is_recent(now) {
+    if replication.phase().is_mirror() && published.is_recent(now, contact) {
         ReplicationState::Following
     } else {
         ReplicationState::CatchingUp
     }
+}
+
+/// Whether neither a row with this time of contact nor a heartbeat shows a connection.
+pub(super) fn is_silent(contact_ms: u64, contact: Option<Contact>, now: CommitTime) -> bool {
+    age(contact_ms, now) > SILENCE_MAX && !contact.is_some_and(|it| is_connected(&it))
 }
 
 /// Whether a failure only says that the other cluster was unreachable.
@@ -282,13 +312,22 @@ pub fn is_disconnection(code: Code) -> bool {
 fn describe(
     view: &dyn View,
     scope: &Scope,
-    replication: &Replication,
+    mut replication: Replication,
     now: CommitTime,
+    contacts: &Contacts,
 ) -> Result<v1::Replication, StateError> {
+    let contact = replication.published.and_then(|it| contacts.of_mirror(scope, it.index));
+    if let Some(contact) = &contact {
+        replication.apply_contact(contact, now);
+    }
+    let replication = &replication;
+
     let options = replication.options.clone().unwrap_or_default();
     let published = replication.published.unwrap_or_default();
     // While the source writes nothing, the lag does not grow between its heartbeats.
-    let is_idle = published.is_recent(now) && published.source_index == replication.contact_index;
+    let is_idle = replication.failure.is_none()
+        && published.is_recent(now, contact)
+        && published.source_index == replication.contact_index;
     let lag_ms = if is_idle { published.age_ms } else { milliseconds(published.age_at(now)) };
     let verified_ago = age(replication.verified_ms, now);
 
@@ -296,7 +335,7 @@ fn describe(
         scope: scope.to_string(),
         remote: options.remote,
         source: options.source,
-        state: state(replication, now).into(),
+        state: state(replication, now, contact).into(),
         epoch: replication.lineage.len().saturating_sub(1) as u64,
         source_index: published.source_index,
         source_unix_ms: published.source_unix_ms,

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod failures;
+mod idle;
 mod pushed_mirrors;
 mod reports;
 mod sites;
@@ -75,7 +76,12 @@ impl Replications for Cluster {
     }
 
     fn replication(&self) -> v1::Replication {
-        let replication = next_request(&*self.view(), &SCOPE.parse().unwrap(), self.host().now());
+        let replication = next_request(
+            &*self.view(),
+            &SCOPE.parse().unwrap(),
+            self.host().now(),
+            &self.host().contacts(),
+        );
         replication.map(|(replication, _)| replication).unwrap_or_default()
     }
 

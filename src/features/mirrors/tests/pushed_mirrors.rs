@@ -49,7 +49,7 @@ pub trait Site {
 
 impl Site for Cluster {
     fn pushed(&self) -> v1::Replication {
-        list_pushes(&*self.view(), self.host().now()).unwrap().remove(0)
+        list_pushes(&*self.view(), self.host().now(), &self.host().contacts()).unwrap().remove(0)
     }
 
     fn go_offline(&mut self) {
@@ -65,8 +65,13 @@ impl Site for Cluster {
     }
 
     fn request_of(&self, scope: &str) -> PageRequest {
-        let (_, request) =
-            next_request(&*self.view(), &scope.parse().unwrap(), self.host().now()).unwrap();
+        let (_, request) = next_request(
+            &*self.view(),
+            &scope.parse().unwrap(),
+            self.host().now(),
+            &self.host().contacts(),
+        )
+        .unwrap();
         PageRequest { page_bytes: 10_000, total_bytes: 10_000, ..request.unwrap() }
     }
 

@@ -89,7 +89,12 @@ fn a_source_that_sends_files_is_refused() {
     let (source, receiver) = pair_with_file();
     receiver.start_replication(without_files(options("")));
     let exchange = || {
-        let (_, request) = next_request(&*receiver.view(), &SCOPE.parse()?, receiver.host().now())?;
+        let (_, request) = next_request(
+            &*receiver.view(),
+            &SCOPE.parse()?,
+            receiver.host().now(),
+            &receiver.host().contacts(),
+        )?;
         let understood =
             PageRequest { without_files: false, page_bytes: 10_000, ..request.unwrap() };
         let page = ratoon_mirrors::state::read_pages(

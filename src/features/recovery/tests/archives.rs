@@ -35,7 +35,9 @@ fn site_and_centre() -> (Cluster, Cluster) {
 fn create_and_wait(site: &Cluster) -> ReplicationState {
     site.run(create_archive()).unwrap();
     site.machine.pass(MINUTE_MS);
-    ratoon_mirrors::list_pushes(&*site.view(), site.host().now()).unwrap()[0].state()
+    ratoon_mirrors::list_pushes(&*site.view(), site.host().now(), &site.host().contacts()).unwrap()
+        [0]
+    .state()
 }
 
 fn restore_centre(site: &mut Cluster, disk: Disk, old: &Cluster) -> Cluster {

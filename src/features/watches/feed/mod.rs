@@ -42,6 +42,9 @@ use ratoon_store::{catalog, gaps, namesakes, read};
 use self::expiries::Position;
 use self::spans::Spans;
 
+/// How many events of other scopes an idle reader may have to skip in each read.
+const SKIPPED_EVENTS_MAX: usize = 256;
+
 /// A change. `changes.proto` explains the fields.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct FeedEvent {
@@ -384,6 +387,26 @@ fn gap(scope: &Scope, cursor: &FeedCursor, to: Index) -> RequestError {
 /// comes from a different Raft log.
 pub fn is_unprovable(cursor: &FeedCursor, view: &dyn View) -> Result<bool, StateError> {
     Ok(cursor.min_ms > 0 && last_commit(view, ClusterTime::from_millis(cursor.min_ms))?.is_none())
+}
+
+/// Whether a reader that has all changes should still move its cursor: to learn that records have
+/// expired, or because the events of other scopes pile up after it.
+pub fn is_outdated(
+    view: &dyn View,
+    scope: &Scope,
+    cursor: &FeedCursor,
+) -> Result<bool, StateError> {
+    let events = EVENTS.scan().starting_at(&(cursor.index, CollectionId(0)));
+    if events.rows(view).nth(SKIPPED_EVENTS_MAX).is_some() {
+        return Ok(true);
+    }
+    let options = FeedOptions { is_latest: true, is_watch: true };
+    let size = ScanBudget { rows: REPLICATION_COLLECTIONS_MAX, bytes: 0 };
+    match read_feed(view, scope, cursor, options, size, Spans::load) {
+        Ok(page) => Ok(!page.events.is_empty() || !page.caught_up),
+        Err(RequestError::State(error)) => Err(error),
+        Err(RequestError::Refused(_) | RequestError::NotReached { .. }) => Ok(true),
+    }
 }
 
 /// Whether records or collections of a scope may have changed after an index.

@@ -526,7 +526,10 @@ fn a_pushed_mirror_that_may_not_move_a_tagged_collection_waits_until_the_tag_is_
 #[test]
 fn a_mirror_that_has_lost_contact_is_promoted_only_by_force() {
     let mut replica = Replica::mirrored(&["m"]);
-    replica.clock_ms += 3_600_000;
+    let step = replica.replication("m").1.unwrap().step;
+    let silence = Failure::new(Code::Unavailable, "the remote does not answer");
+    let scope = "default/m".parse().unwrap();
+    replica.run(Command::report_replication_failure(&scope, step, &silence)).unwrap();
     assert_refused(replica.run(change("m", ReplicationAction::Promote)), Code::ReplicationRefused);
     replica.run(change("m", ReplicationAction::ForcePromote)).unwrap();
     replica.edit("m", "a=2");
