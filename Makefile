@@ -205,6 +205,6 @@ bench-library: ## Measure what changed files cost with the snapshot library, bes
 	@.ci/prepare rsync
 	cargo bench --locked --package ratoon-snapshot --features testing-quic --bench library -- deltas $(ARGS)
 
-bench-peers: binary ## Measure over an emulated link, beside etcd, NATS and Vault: BENCH=joins, ranges or slow_quorum.
+bench-peers: binary ## Measure over an emulated link, beside etcd, NATS and Vault: BENCH=joins, ranges, slow_quorum or sites.
 	$(BUILD) --package ratoon-harness --example link
 	LINK_EMULATOR="$(BIN)/examples/link" python3 -B benches/peers/$(or $(BENCH),joins).py --ratoon "$(BIN)/ratoon" $(ARGS)

@@ -8,6 +8,7 @@ The namespace of the benchmark is the router. Its own requests take the control 
 not counted, and arrive during a cut.
 """
 
+import os
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -51,6 +52,11 @@ class Machine:
         assert self._process, "the server runs"
         status = Path(f"/proc/{self._process.pid}/status").read_text().split()
         return 1024 * int(status[status.index("VmHWM:") + 1])
+
+    def cpu_seconds(self) -> float:
+        assert self._process, "the server runs"
+        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def stop(self) -> None:
         if self._process:
