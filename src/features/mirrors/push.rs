@@ -425,10 +425,8 @@ impl<S: PushSource> Push<S> {
         let may_rest = may_skip(&request, &pages) && self.status.lock().is_following();
         let asked_at = self.asked_at;
         if may_rest
-            && self
-                .source
-                .rest()
-                .is_some_and(|it| it.keep(&request, &pages[0], asked_at, checked_at))
+            && let Some(rest) = self.source.rest()
+            && rest.keep(&request, &pages[0], asked_at, checked_at)
         {
             return Ok(None);
         }

@@ -197,8 +197,9 @@ impl Drop for Seat {
 impl Line {
     async fn keep_calling(self: Arc<Line>) -> Result<(), Failure> {
         let mut connection = Connection::for_heartbeats();
-        // A call that is replaced keeps its deadline. Otherwise busy mirrors could starve the idle ones.
-        let mut answered_at = self.host.instant();
+        // A call that is replaced keeps its deadline. Otherwise busy mirrors could starve the idle ones,
+        // and contacts would expire when the remote gets a longer heartbeat.
+        let mut due = self.host.instant();
         loop {
             self.host.sleep(GATHERING).await;
             let changed = self.changed.next();
@@ -212,9 +213,8 @@ impl Line {
                 connection = Connection::for_heartbeats();
             }
 
-            match self.call(&mut connection, &numbers, mirrors, answered_at, changed).await {
-                Ok(true) => answered_at = self.host.instant(),
-                Ok(false) => {}
+            match self.call(&mut connection, &numbers, mirrors, due, changed).await {
+                Ok(next_due) => due = next_due,
                 // Each mirror runs into the failure by itself, and reports it.
                 Err(_) => {
                     self.seated.lock().client = None;
@@ -233,9 +233,9 @@ impl Line {
         }
         let began = self.host.instant();
         // After a failure, the receiver sees their lag grow.
-        let Ok(index) = self.host.view(Consistency::Linearizable).await.map(|it| it.index) else {
-            return;
-        };
+        let Ok(state) = self.host.view(Consistency::Linearizable).await else { return };
+        let index = state.index;
+        drop(state);
 
         while !self.seated.lock().confirm_pushed(index, began)
             && self.host.instant() < began + REPLICATION_HEARTBEAT
@@ -251,20 +251,20 @@ impl Line {
         waiting.map(|(number, place)| (*number, place.idle.message())).unzip()
     }
 
-    /// Makes one call, and delivers its outcomes. Returns false if it was cancelled for a new seat.
+    /// Makes one call, and delivers its outcomes. A new seat cancels it. Returns when the next
+    /// response is due.
     async fn call(
         &self,
         connection: &mut Connection,
         numbers: &[u64],
         mirrors: Vec<IdleMirror>,
-        answered_at: Instant,
+        due: Instant,
         changed: impl Future<Output = ()>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Instant, Failure> {
         let host = &self.host;
         let client = connection.remote(host, &self.remote).await?;
         self.seated.lock().client = Some(client.clone());
         let heartbeat = heartbeat_of(state::remote(&*host.state()?, &self.remote)?.heartbeat_ms);
-        let due = answered_at + heartbeat;
         let began = host.instant();
         let request = v1::HeartbeatRequest {
             mirrors: compress(&IdleMirrors { mirrors }.encode_to_vec())?,
@@ -280,7 +280,7 @@ impl Line {
         };
         let Either::Left((response, _)) = select(client.heartbeat(request), pin!(replaced)).await
         else {
-            return Ok(false);
+            return Ok(due);
         };
         let v1::HeartbeatResponse { woken, index, unix_ms, waited_ms, now_ms } = response?;
 
@@ -294,7 +294,7 @@ impl Line {
             ..Contact::default()
         };
         let mut woken: BTreeMap<_, _> =
-            woken.into_iter().map(|it| (it.position, it.pages)).collect();
+            woken.into_iter().map(|mirror| (mirror.position, mirror.pages)).collect();
         self.deliver(numbers, |position, idle| {
             if let Idle::Pushed { receiver_time, .. } = idle {
                 *receiver_time = (arrived, now_ms);
@@ -305,11 +305,12 @@ impl Line {
                 Some(bytes) => Outcome::Pages(PackedPages { bytes, age }, arrived),
             }
         });
-        Ok(true)
+        Ok(arrived + heartbeat)
     }
 
     /// Returns when the remote was replaced, suspended or removed.
     async fn profile_changed(&self) {
+        // A profile that cannot be read counts as changed. The next call then fails with the reason.
         let profile = || state::remote(&*self.host.state().ok()?, &self.remote).ok();
         let first = profile();
         loop {

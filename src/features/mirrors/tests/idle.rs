@@ -252,6 +252,19 @@ fn both_ends_warn_of_a_cut_link_and_rest_again_after_it() {
 }
 
 #[test]
+fn a_longer_heartbeat_does_not_make_a_resting_mirror_look_disconnected() {
+    let (source, receiver) = pair();
+    receiver.start_replication(mirror_of("source"));
+    source.machine.pass(10_000);
+
+    link(&receiver, "source", &source);
+    for _ in 0..HEARTBEAT_MS / 1_000 {
+        source.machine.pass(1_000);
+        assert_eq!(receiver.replication().state(), ReplicationState::Following);
+    }
+}
+
+#[test]
 fn every_node_knows_the_heartbeats_that_one_has_had() {
     let receiver = Cluster::of(3).with_jobs();
     let source = receiver.neighbour().with_jobs();
