@@ -177,6 +177,7 @@ impl Transfers {
             && snapshots.store().source().is_none()
             && offer.total_bytes() <= bytes_max
         {
+            // If it cannot be read, the receiver pulls it, and that reports the failure.
             offer.inner.embedded = snapshots.embed(id).ok();
         }
         Ok(offer)

@@ -98,7 +98,7 @@ struct Story {
     processes: BTreeMap<u64, NodeProcess>,
     /// The link in front of each node. It outlives the process, and so does its count.
     links: BTreeMap<u64, TcpProxy>,
-    /// Whoever holds this pauses the writes.
+    /// Writes pause while this is locked.
     writing: Arc<Mutex<()>>,
 }
 

@@ -47,7 +47,7 @@ impl Endpoint {
         R: Serialize,
         F: Future<Output = Result<R>> + Send + 'static,
     {
-        // A process that was killed has left its socket behind.
+        // A process that was killed has left its socket behind. If it stays, `bind` fails.
         let _ = fs::remove_file(self.socket(method));
         let listener = UnixListener::bind(self.socket(method))?;
 

@@ -79,7 +79,7 @@ impl Disk {
 
     /// Retries or drops an operation that found the disk full.
     pub fn decide(&self, ticket: u64, retry: bool) {
-        // Only the task that waits with this ticket reacts.
+        // Only the task that waits with this ticket reacts. Sending fails only during a shutdown.
         for worker in self.workers.values() {
             let _ = worker.decisions.send(Decision { ticket, retry });
         }

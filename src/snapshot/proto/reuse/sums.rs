@@ -28,7 +28,7 @@ impl Sum {
     }
 }
 
-/// The key is the digest of the part, so that whoever writes its content cannot choose collisions.
+/// The key is the digest of the part, so that an attacker who writes its content cannot choose collisions.
 pub(super) fn strong(part: &Digest, block: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = *blake3::keyed_hash(&part.0, block).as_bytes();
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
