@@ -101,8 +101,9 @@ pub const SLOT_BYTES_DEFAULT: u64 = GIB as u64;
 pub const REPLICATIONS_MAX: usize = 1_000;
 /// Collections in a namespace that is copied or mirrored.
 pub const REPLICATION_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
-/// Epochs in the lineage of a mirrored collection or namespace. Each promotion adds one.
-pub const EPOCHS_MAX: usize = 10_000;
+/// Epochs in the lineage of a mirrored collection or namespace. Each promotion adds one. Every command
+/// for a mirror decodes them all, and another cluster chooses their number.
+pub const EPOCHS_MAX: usize = 1_000;
 /// An idle source sends a mirror a heartbeat after this time.
 pub const REPLICATION_HEARTBEAT: Duration = Duration::from_secs(1);
 /// The heartbeat of idle mirrors, unless their remote has another.

@@ -1,6 +1,7 @@
 //! What a hub and a site can do to each other. Neither trusts the other.
 
 use ratoon_mirrors::state::messages::{Page, PageRequest, Row};
+use ratoon_model::limits::EPOCHS_MAX;
 use ratoon_model::proto::failure_to_proto;
 use ratoon_model::proto::internal::v1::UpdateClient;
 use ratoon_store::read;
@@ -191,7 +192,7 @@ fn the_advice_of_a_site_is_shown_as_its_own() {
 #[test]
 fn a_site_pays_for_the_size_of_its_row_with_each_report() {
     let sites = Enrolled::new();
-    sites.send("lyon", |page| page.lineage = vec![page.lineage[0].clone(); 10_000]).unwrap();
+    sites.send("lyon", |page| page.lineage = vec![page.lineage[0].clone(); EPOCHS_MAX]).unwrap();
 
     let step = sites.hub.request_of(SCOPE).step;
     let report = ratoon_model::proto::internal::v1::ReplicationProgress {
