@@ -28,8 +28,8 @@ use ratoon_model::types::{
 use super::pages::chunks_of_pages;
 use super::state::messages::PageRequest;
 use super::{
-    answer_heartbeat, note_push_progress, note_refused_start, pack, prepare_pages, push_state,
-    read_pages, receive_pushed, state,
+    Heartbeat, note_push_progress, note_refused_start, pack, prepare_pages, push_state, read_pages,
+    receive_pushed, state,
 };
 
 /// How often an idle source polls for changes until its heartbeat is due.
@@ -153,7 +153,8 @@ impl Remote for Direct {
         &self,
         call: v1::HeartbeatRequest,
     ) -> Result<v1::HeartbeatResponse, Failure> {
-        self.call(|host| answer_heartbeat(host, Arc::new(administrator()), call)).await
+        let heartbeat = Heartbeat::decode(&call)?;
+        self.call(|host| heartbeat.answer(host, Arc::new(administrator()))).await
     }
 
     fn pages(&self, _: Meter) -> Box<dyn PageStream> {

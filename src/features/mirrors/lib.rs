@@ -36,7 +36,7 @@ pub mod tables;
 pub use connection::drop_remote_slot;
 pub use direct::{Call, Direct, Wire};
 pub use fetch::Fetch;
-pub use heartbeat::{PushRest, answer_heartbeat};
+pub use heartbeat::{Heartbeat, PushRest};
 pub use pages::{chunks_of_pages, pack};
 pub use push::{Push, PushSource};
 pub use receiver::{

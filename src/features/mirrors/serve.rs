@@ -65,12 +65,16 @@ pub(super) async fn prepare_at(
             Ok(_) | Err(_) => {}
         }
     }
-    // Under a rate limit, an answer is at most a quarter of a second's worth of bytes.
+    limit_to_rate(&**host, request);
+    Ok(())
+}
+
+/// Under a rate limit, an answer is at most a quarter of a second's worth of bytes.
+pub(super) fn limit_to_rate(host: &dyn Host, request: &mut PageRequest) {
     if let Ok(rate @ 1..) = u32::try_from(host.bulk_rate()) {
         request.total_bytes = request.total_bytes.min(rate / 4);
         request.page_bytes = request.page_bytes.min(request.total_bytes);
     }
-    Ok(())
 }
 
 /// Answers a request. The view must be newer than the request.

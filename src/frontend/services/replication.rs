@@ -11,7 +11,7 @@ use ratoon_core::features::mirrors::{
 };
 use ratoon_core::features::watches;
 use ratoon_core::host::Priority;
-use ratoon_model::limits::{API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX, KIB};
+use ratoon_model::limits::{API_REQUEST_TIMEOUT, CHUNKS_PER_CALL_MAX};
 use ratoon_model::proto::collection_from;
 use ratoon_model::proto::internal::v1 as internal;
 use ratoon_model::proto::v1::*;
@@ -26,8 +26,6 @@ use crate::grpc::{Messages, Replications};
 use crate::pipeline::{Caller, spawn};
 
 const HERE: Consistency = Consistency::Stale { min_index: 0 };
-/// The decoded mirrors of a heartbeat, and its response.
-const HEARTBEAT_MEMORY_BYTES: usize = 64 * KIB;
 const PUSH_REPORT_EVERY: Duration = Duration::from_millis(250);
 
 impl Services {
@@ -297,10 +295,12 @@ impl Replications for Services {
         client: Caller,
         request: HeartbeatRequest,
     ) -> Result<HeartbeatResponse, Failure> {
-        client.connection.permit_silence(mirrors::heartbeat_of(request.heartbeat_ms));
-        let _memory = client.budget.hold(HEARTBEAT_MEMORY_BYTES)?;
+        let heartbeat = mirrors::Heartbeat::decode(&request)?;
+        let _memory = client.budget.hold(heartbeat.bytes)?;
+        client.connection.permit_silence(heartbeat.interval);
+
         let registered = Arc::new(RegisteredClient::clone(&client));
-        let answering = spawn(mirrors::answer_heartbeat(self.handle.host(), registered, request));
+        let answering = spawn(heartbeat.answer(self.handle.host(), registered));
         self.reads.unless_shut_down(answering).await?
     }
 

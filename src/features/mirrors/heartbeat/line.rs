@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::{Either, pending, select};
 use parking_lot::Mutex;
 use prost::Message;
@@ -245,10 +246,12 @@ impl Line {
     }
 
     /// The mirrors that are not woken yet, and their numbers.
-    fn waiting(&self) -> (Vec<u64>, Vec<IdleMirror>) {
+    fn waiting(&self) -> (Vec<u64>, Vec<Bytes>) {
         let seated = self.seated.lock();
         let waiting = seated.places.iter().filter(|(_, place)| !place.is_woken());
-        waiting.map(|(number, place)| (*number, place.idle.message())).unzip()
+        waiting
+            .map(|(number, place)| (*number, place.idle.message().encode_to_vec().into()))
+            .unzip()
     }
 
     /// Makes one call, and delivers its outcomes. A new seat cancels it. Returns when the next
@@ -257,7 +260,7 @@ impl Line {
         &self,
         connection: &mut Connection,
         numbers: &[u64],
-        mirrors: Vec<IdleMirror>,
+        mirrors: Vec<Bytes>,
         due: Instant,
         changed: impl Future<Output = ()>,
     ) -> Result<Instant, Failure> {
@@ -274,6 +277,7 @@ impl Line {
 
         let replaced = async {
             select(pin!(changed), pin!(self.profile_changed())).await;
+            // The response is on its way. Replacing the call now could starve the idle mirrors.
             if host.instant() >= due {
                 pending().await
             }
@@ -363,6 +367,7 @@ impl Idle {
         let kind = match self {
             Idle::Pulled(request) => Kind::Pulled(PageRequest::clone(request)),
             Idle::Pushed { push, checked_at, receiver_time: (seen_at, seen_ms) } => {
+                // The check may be before or after that instant, so one of the differences is zero.
                 let read_ms = seen_ms
                     .saturating_add(milliseconds(*checked_at - *seen_at))
                     .saturating_sub(milliseconds(*seen_at - *checked_at));

@@ -22,7 +22,7 @@ mod line;
 mod pushed;
 mod spread;
 
-pub use answer::answer_heartbeat;
+pub use answer::Heartbeat;
 pub(crate) use line::{Lines, Outcome, Seat};
 pub use pushed::PushRest;
 pub(crate) use spread::Spread;

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use prost::Message;
 use ratoon_mirrors::state::messages::idle_mirror::Kind as Idle;
-use ratoon_mirrors::state::messages::{IdleMirror, IdleMirrors, IdlePush};
+use ratoon_mirrors::state::messages::{IdleMirror, IdleMirrors, IdlePush, PageRequest};
 use ratoon_model::proto::internal::v1::TrimTimes;
 use ratoon_store::read;
 
@@ -105,6 +105,13 @@ impl Resting {
     fn calls(&self) -> u64 {
         self.link.calls.load(Ordering::Relaxed)
     }
+}
+
+fn heartbeat(mirrors: impl IntoIterator<Item = Idle>, wait_ms: u64) -> Result<Heartbeat, Failure> {
+    let encode = |kind| IdleMirror { kind: Some(kind) }.encode_to_vec().into();
+    let list = IdleMirrors { mirrors: mirrors.into_iter().map(encode).collect() };
+    let mirrors = zstd::bulk::compress(&list.encode_to_vec(), 1).unwrap().into();
+    Heartbeat::decode(&v1::HeartbeatRequest { mirrors, wait_ms, heartbeat_ms: HEARTBEAT_MS })
 }
 
 fn is_fresh(host: &Arc<dyn Host>, cluster: &Cluster, revision: Revision) -> bool {
@@ -308,10 +315,8 @@ fn only_its_feeder_confirms_a_pushed_mirror_and_only_with_plausible_numbers() {
     let index = receiver.replication().source_index;
     let honest = IdlePush { scope: SCOPE.into(), step, index, ..Default::default() };
     let is_confirmed_by = |client: &Arc<RegisteredClient>, push: IdlePush| {
-        let mirrors = vec![IdleMirror { kind: Some(Idle::Pushed(push)) }];
-        let packed = zstd::bulk::compress(&IdleMirrors { mirrors }.encode_to_vec(), 1).unwrap();
-        let request = v1::HeartbeatRequest { mirrors: packed.into(), ..Default::default() };
-        receiver.machine.run(answer_heartbeat(receiver.host(), client.clone(), request)).unwrap();
+        let heartbeat = heartbeat([Idle::Pushed(push)], 0).unwrap();
+        receiver.machine.run(heartbeat.answer(receiver.host(), client.clone())).unwrap();
         receiver.replication().state() != ReplicationState::Disconnected
     };
     assert!(!is_confirmed_by(&stranger, honest.clone()));
@@ -319,4 +324,65 @@ fn only_its_feeder_confirms_a_pushed_mirror_and_only_with_plausible_numbers() {
     assert!(!is_confirmed_by(&feeder, IdlePush { index: u64::MAX, ..honest.clone() }));
     assert!(!is_confirmed_by(&feeder, IdlePush { read_ms: u64::MAX, ..honest.clone() }));
     assert!(is_confirmed_by(&feeder, honest));
+}
+
+#[test]
+fn two_mirrors_that_claim_one_slot_do_not_make_a_heartbeat_commit_in_a_loop() {
+    let Resting { source, receiver, link } = &Resting::new(Kind::Pulled);
+    source.run(Command::create_collection(collection("second"))).unwrap();
+    let scope = "default/second".to_owned();
+    let options = v1::StartReplicationRequest {
+        scope: scope.clone(),
+        source: scope.clone(),
+        ..mirror_of("source")
+    };
+    receiver.start_replication(options);
+    source.machine.pass(SETTLING_MS);
+    link.is_cut.store(true, Ordering::Relaxed);
+
+    let first = receiver.request_of(SCOPE);
+    let second = PageRequest { slot: first.slot.clone(), ..receiver.request_of(&scope) };
+    let call = heartbeat([first, second].map(Idle::Pulled), HEARTBEAT_MS).unwrap();
+    let client = Arc::new(read::client(&*source.view(), &name("admin")).unwrap().unwrap());
+    let before = read::applied(&*source.view()).unwrap();
+    let response = source.machine.run(call.answer(source.host(), client)).unwrap();
+
+    assert!(response.woken.is_empty(), "both must look idle");
+    assert!(response.index - before < 10, "{} entries", response.index - before);
+}
+
+#[test]
+fn a_heartbeat_keeps_no_list_that_grows_when_it_is_decoded() {
+    let with_ranges = |count| {
+        let request = PageRequest { wanted: vec![Default::default(); count], ..Default::default() };
+        heartbeat([Idle::Pulled(request)], 0)
+    };
+    assert_refused(with_ranges(100_000).map(drop), Code::InvalidArgument);
+    assert!(with_ranges(500).unwrap().bytes < 4_096);
+}
+
+mod fuzz {
+    use ratoon_fuzz::{Target, Verdict};
+
+    use super::*;
+
+    #[test]
+    fn heartbeats() {
+        let Resting { source, receiver, .. } = &Resting::new(Kind::Pulled);
+        let client = Arc::new(read::client(&*source.view(), &name("admin")).unwrap().unwrap());
+        let push = IdlePush { scope: SCOPE.into(), step: 9, ..Default::default() };
+        let example = |kind| IdleMirror { kind: Some(kind) }.encode_to_vec();
+        let examples = vec![
+            ("pulled", example(Idle::Pulled(receiver.request_of(SCOPE)))),
+            ("pushed", example(Idle::Pushed(push))),
+        ];
+
+        Target { is_generated: true, ..Target::new("heartbeat", examples) }.run(|input| {
+            let kind = IdleMirror::decode(input).ok().and_then(|mirror| mirror.kind);
+            let answer = heartbeat(kind, 0)
+                .and_then(|call| source.machine.run(call.answer(source.host(), client.clone())));
+            assert_eq!(source.shown(), "a=1 b=2");
+            Verdict::of(&answer)
+        });
+    }
 }
