@@ -58,12 +58,10 @@ impl ServerRuntime {
     pub fn publish(&mut self, core: &Core, always: bool) {
         let has_applied = self.shared.published.borrow().applied_index != core.applied_index();
         if std::mem::take(&mut self.is_changed) || has_applied || always {
-            let published = Published::of(core);
-            self.shared.published.send_if_modified(|old| {
-                let changed = *old != published;
-                *old = published;
-                changed
-            });
+            self.shared.published.send_replace(Published::of(core));
+        }
+        if has_applied {
+            self.shared.applied_index.send_replace(core.applied_index());
         }
     }
 }

@@ -114,8 +114,8 @@ impl Handle {
     }
 
     pub(super) async fn await_applied(&self, min_index: Index) -> Result<(), Failure> {
-        let mut published = self.shared.published.subscribe();
-        let reached = published.wait_for(|published| published.applied_index >= min_index);
+        let mut applied = self.shared.applied_index.subscribe();
+        let reached = applied.wait_for(|index| *index >= min_index);
         match tokio::time::timeout(APPLY_WAIT, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(shutting_down()),

@@ -55,6 +55,8 @@ pub(super) struct Shared {
     /// Whether the node has announced a planned stop.
     pub is_stopping: AtomicBool,
     pub published: watch::Sender<Published>,
+    /// The applied index of `published`, whose other fields change with every read. Long polls wait here.
+    pub applied_index: watch::Sender<Index>,
     pub nodes: watch::Sender<Vec<Node>>,
     pub addresses: Arc<AddressBook>,
     /// The keyring of `live`, for the endpoints.

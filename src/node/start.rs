@@ -120,6 +120,7 @@ impl Node {
             pending: PendingRequests::default(),
             requests: Arc::new(Requests::new(options.slow_request, logger.clone())),
             timeline: Timeline::default(),
+            applied_index: watch::Sender::new(published.applied_index),
             published: watch::Sender::new(published),
             nodes: watch::Sender::new(nodes),
             addresses,
