@@ -1,8 +1,8 @@
 //! Divides the memory of a node among its caches and buffers. docs/operating/sizing.md has the result.
 
 use ratoon_model::limits::{
-    API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_REQUEST_BYTES_MAX, API_REQUESTS_MAX, GIB, MIB,
-    PARTIALS_OF_OWNER_BYTES_MAX,
+    API_ANSWER_BYTES_MAX, API_CONNECTIONS_MAX, API_REQUEST_BYTES_MAX, API_REQUESTS_MAX, GIB,
+    GRPC_MESSAGE_BYTES_MAX, MIB, PACK_BYTES_MAX, PARTIALS_OF_OWNER_BYTES_MAX,
 };
 
 /// The memory at which all buffers reach their usual size. Memory beyond that goes mostly to the
@@ -16,10 +16,17 @@ const MEMTABLE_BYTES_MIN: usize = 4 * MIB;
 /// The size limit for a memtable. Larger memtables would only make flushes and restarts take
 /// longer.
 const MEMTABLE_BYTES_MAX: usize = 512 * MIB;
+/// Total size of the entries of the Raft log that are kept in memory.
+const ENTRY_CACHE_BYTES_MAX: usize = 64 * MIB;
 /// Total size of the buffers of uploads and downloads.
 const API_FILE_BYTES_MAX: usize = 176 * MIB;
 /// Total memory of diffs, listings and other requests that need more than one page.
 const API_WORKING_BYTES_MAX: usize = 96 * MIB;
+/// One client gets half of a buffer, which must take its largest request. So in a small budget these three
+/// buffers exceed their share, and it holds only while few requests are that large.
+const REQUEST_BYTES_MIN: usize = 2 * (GRPC_MESSAGE_BYTES_MAX + 4 * MIB);
+const WORKING_BYTES_MIN: usize = 48 * MIB;
+const PARTIAL_BYTES_MIN: usize = 2 * PACK_BYTES_MAX;
 
 /// The division of a node's memory. All sizes are upper limits, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +34,8 @@ pub struct MemoryPlan {
     pub bytes_max: u64,
     pub memtable_bytes: usize,
     pub block_cache_bytes: usize,
+    /// The newest entries of the Raft log.
+    pub entry_cache_bytes: usize,
     /// Requests that are being received or executed.
     pub request_bytes: usize,
     /// Responses that are being read or sent.
@@ -54,11 +63,13 @@ impl MemoryPlan {
             bytes_max,
             memtable_bytes: memtable_share.clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
             block_cache_bytes: total / 16 + total.saturating_sub(FULL_BYTES) / 2,
-            request_bytes: buffer(API_REQUEST_BYTES_MAX),
+            entry_cache_bytes: buffer(ENTRY_CACHE_BYTES_MAX),
+            request_bytes: buffer(API_REQUEST_BYTES_MAX).max(REQUEST_BYTES_MIN),
             answer_bytes: buffer(API_ANSWER_BYTES_MAX),
             file_bytes: buffer(API_FILE_BYTES_MAX) + total.saturating_sub(FULL_BYTES) / 32,
-            working_bytes: buffer(API_WORKING_BYTES_MAX) + total.saturating_sub(FULL_BYTES) / 64,
-            partial_bytes: buffer(PARTIALS_OF_OWNER_BYTES_MAX),
+            working_bytes: buffer(API_WORKING_BYTES_MAX).max(WORKING_BYTES_MIN)
+                + total.saturating_sub(FULL_BYTES) / 64,
+            partial_bytes: buffer(PARTIALS_OF_OWNER_BYTES_MAX).max(PARTIAL_BYTES_MIN),
             connections: buffer(API_CONNECTIONS_MAX),
             requests: buffer(API_REQUESTS_MAX),
         }
@@ -88,7 +99,9 @@ impl MemoryPlan {
 
 #[cfg(test)]
 mod tests {
-    use ratoon_model::limits::{CUT_UPLOAD_BYTES, GRPC_MESSAGE_BYTES_MAX};
+    use ratoon_model::limits::{API_READ_BYTES, CHUNKS_READ_BYTES_MAX, PACKED_PAGES_BYTES_MAX};
+
+    use ratoon_api::rpc::METHODS;
 
     use super::*;
 
@@ -113,10 +126,12 @@ mod tests {
 
     #[test]
     fn with_the_least_memory_the_half_of_one_client_takes_the_largest_request() {
-        let plan = plan(512);
-        assert!(
-            plan.request_bytes / 2 >= GRPC_MESSAGE_BYTES_MAX
-                && plan.file_bytes / 2 >= CUT_UPLOAD_BYTES as usize
-        );
+        let plan = plan(128);
+        assert!(plan.request_bytes / 2 > GRPC_MESSAGE_BYTES_MAX.max(PACK_BYTES_MAX));
+        assert!(plan.answer_bytes / 2 >= API_READ_BYTES);
+        assert!(plan.file_bytes / 2 >= CHUNKS_READ_BYTES_MAX as usize);
+        assert!(plan.working_bytes / 2 >= PACKED_PAGES_BYTES_MAX);
+        assert!(METHODS.iter().all(|method| plan.working_bytes / 2 >= method.working_mib * MIB));
+        assert!(plan.partial_bytes / 2 >= PACK_BYTES_MAX);
     }
 }

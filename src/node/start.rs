@@ -358,6 +358,7 @@ fn start_core(
         log_bytes_soft: raft.log_bytes_soft,
         log_bytes_hard: raft.log_bytes_hard,
         flush_bytes: raft.flush_bytes,
+        entry_cache_bytes: options.memory.entry_cache_bytes,
         append_window_bytes: APPEND_WINDOW_BYTES as u64,
         promotion_lag_max: 1000,
         promote: raft.promote,

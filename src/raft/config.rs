@@ -43,6 +43,9 @@ pub struct Config {
     pub log_bytes_hard: u64,
     /// The state is flushed after this many bytes of applied entries.
     pub flush_bytes: u64,
+    /// Total size of the durable entries kept in memory, so that a leader rarely reads them from disk
+    /// for a follower.
+    pub entry_cache_bytes: usize,
     /// The flow-control window: the leader sends a follower no more entries while this many bytes
     /// are unacknowledged.
     pub append_window_bytes: u64,

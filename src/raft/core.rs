@@ -82,7 +82,12 @@ impl Core {
         let hard_state = check_boot(&boot, &*store)?;
         let raft_config = raft_config(&config, boot.applied);
 
-        let mut view = LogView::new(store.into(), hard_state, boot.conf_state.clone());
+        let mut view = LogView::new(
+            store.into(),
+            hard_state,
+            boot.conf_state.clone(),
+            config.entry_cache_bytes,
+        );
         let source = SnapshotSource { node: config.node.0, address: config.bulk_address.clone() };
         view.offering.source = Some((config.cluster, source));
         view.offering.offer = boot.offer;

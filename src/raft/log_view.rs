@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, StorageError};
-use ratoon_api::limits::MIB;
 use ratoon_model::kv::StoreFault;
 use ratoon_model::log::{HardState, LogEntry, LogError, LogStart, LogStore};
 use ratoon_model::manifest;
@@ -20,10 +19,6 @@ use ratoon_snapshot_proto::{SnapshotReference, SnapshotSource};
 
 use super::Offer;
 use super::wire::{conf_state_to_raft, decode_entry};
-
-/// Total size of the durable entries kept in memory, so that a leader rarely reads them from disk
-/// for a follower.
-const ENTRY_CACHE_BYTES_MAX: usize = 64 * MIB;
 
 /// An asynchronous read of entries before the tail, requested by raft-rs.
 struct ColdRead {
@@ -54,6 +49,8 @@ pub(super) struct LogView {
     /// Consecutive entries, including all that are not durable yet.
     tail: VecDeque<Entry>,
     tail_bytes: usize,
+    /// See `Config::entry_cache_bytes`.
+    cache_bytes: usize,
     /// Index of the first entry of the tail. If the tail is empty, index of the next entry.
     tail_first: Index,
     durable: Index,
@@ -71,7 +68,12 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    pub fn new(store: Arc<dyn LogStore>, hard_state: HardState, conf_state: ConfState) -> Self {
+    pub fn new(
+        store: Arc<dyn LogStore>,
+        hard_state: HardState,
+        conf_state: ConfState,
+        cache_bytes: usize,
+    ) -> Self {
         let start = store.start();
         let last = store.last_index();
         LogView {
@@ -79,6 +81,7 @@ impl LogView {
             start,
             tail: VecDeque::new(),
             tail_bytes: 0,
+            cache_bytes,
             tail_first: last + 1,
             durable: last,
             initial: (hard_state, conf_state),
@@ -98,7 +101,7 @@ impl LogView {
             start: self.start,
             offering: Offering { source: self.offering.source.take(), ..Offering::default() },
             next_ticket: self.next_ticket.clone(),
-            ..LogView::new(self.store.clone(), hard_state, conf_state)
+            ..LogView::new(self.store.clone(), hard_state, conf_state, self.cache_bytes)
         }
     }
 
@@ -146,7 +149,7 @@ impl LogView {
 
     /// Removes the oldest durable entries from the tail while it exceeds the cache's budget.
     fn shrink(&mut self) {
-        while self.tail_bytes > ENTRY_CACHE_BYTES_MAX && self.tail_first <= self.durable {
+        while self.tail_bytes > self.cache_bytes && self.tail_first <= self.durable {
             let Some(dropped) = self.tail.pop_front() else { break };
             self.tail_bytes -= entry_bytes(&dropped);
             self.tail_first += 1;

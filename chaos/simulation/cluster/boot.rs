@@ -418,6 +418,7 @@ fn config(
         log_bytes_soft: settings.log_bytes_soft,
         log_bytes_hard: settings.log_bytes_hard,
         flush_bytes: settings.flush_bytes,
+        entry_cache_bytes: 64 << 20,
         append_window_bytes: settings.append_window_bytes,
         promotion_lag_max: settings.promotion_lag_max,
         promote: true,

@@ -239,7 +239,7 @@ pub(crate) fn exhausted() -> Failure {
 
 #[cfg(test)]
 impl Budget {
-    /// The budget of the only request on a node with the minimum of memory.
+    /// The budget of the only request on a node with 512 MiB.
     pub fn for_tests() -> Arc<Budget> {
         let shares = super::Shares::new(&ratoon_node::MemoryPlan::new(512 << 20));
         let client = ratoon_model::types::Name::parse("client", "test").expect("it is a name");

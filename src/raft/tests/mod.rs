@@ -102,6 +102,7 @@ fn config(node: u64) -> Config {
         log_bytes_soft: 1 << 20,
         log_bytes_hard: 2 << 20,
         flush_bytes: 8 * 1024,
+        entry_cache_bytes: 64 << 20,
         append_window_bytes: APPEND_WINDOW_BYTES,
         promotion_lag_max: 100,
         promote: false,

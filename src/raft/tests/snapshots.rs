@@ -200,7 +200,8 @@ fn without_an_offer_snapshots_are_temporarily_unavailable() {
     // raft-rs panics on any other error, and on a snapshot at index 0.
     let hard_state = HardState { term: Term(1), vote: 0, commit: START.index };
     let log = MemoryLog::create(START, hard_state);
-    let mut view = LogView::new(std::sync::Arc::new(log), hard_state, snapshot_at(5).conf_state);
+    let mut view =
+        LogView::new(std::sync::Arc::new(log), hard_state, snapshot_at(5).conf_state, usize::MAX);
     let unavailable = Err(raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable));
     let source = SnapshotSource { node: 1, address: "node1:7002".to_owned() };
     view.offering.source = Some((ClusterId([7; 16]), source));

@@ -157,7 +157,7 @@ settings! {
     /// The memory of the process.
     memory: Memory {
         /// The node sizes its caches and buffers so that it stays below this, bytes.
-        bytes_max: u64 = GIB as u64, in 512 * MIB as u64..=BYTES_MAX;
+        bytes_max: u64 = GIB as u64, in 128 * MIB as u64..=BYTES_MAX;
     }
 
     /// RocksDB.

@@ -8,6 +8,10 @@ use mimalloc as _;
 
 /// `mi_option_purge_delay` of `mimalloc.h`, in milliseconds. The bindings do not have it.
 const PURGE_DELAY: c_int = 15;
+/// `mi_option_generic_collect`: after this many slow allocations, a thread releases what other threads have freed.
+const GENERIC_COLLECT: c_int = 34;
+/// `mi_option_page_full_retain`: the full pages of each size that a thread keeps for itself.
+const PAGE_FULL_RETAIN: c_int = 36;
 
 // SAFETY: these are the declarations of `mimalloc.h`. They take no pointer, and check the number of the option.
 unsafe extern "C" {
@@ -21,6 +25,8 @@ unsafe extern "C" {
 /// large values.
 pub(super) fn return_freed_memory() {
     mi_option_set(PURGE_DELAY, 0);
+    mi_option_set(GENERIC_COLLECT, 100);
+    mi_option_set(PAGE_FULL_RETAIN, 0);
     #[cfg(target_env = "gnu")]
     // SAFETY: the call takes no pointer, and changes one number under the lock of the allocator.
     unsafe {
@@ -33,7 +39,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_names_the_option_whose_default_is_a_second() {
-        assert_eq!(mi_option_get(PURGE_DELAY), 1_000);
+    fn the_numbers_name_the_options_that_have_these_defaults() {
+        let options = [PURGE_DELAY, GENERIC_COLLECT, PAGE_FULL_RETAIN];
+        assert_eq!(options.map(|option| mi_option_get(option)), [1_000, 10_000, 2]);
     }
 }

@@ -12,7 +12,7 @@ MEMORY_BYTES = 512 * MIB
 
 
 class Target:
-    """One node with the least memory, and with S3."""
+    """One node with 512 MiB, and with S3."""
 
     def __init__(self, lab: Lab):
         self.cluster = lab.cluster(settings={"memory.bytes_max": MEMORY_BYTES}, has_s3=True)
