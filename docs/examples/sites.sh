@@ -13,15 +13,13 @@ site() { ratoon --config-dir site/config "$@"; }
 
 centre namespace create catalog
 centre collection create catalog/prices
-centre namespace create sales-lyon
-centre namespace set sales-lyon --quota 10GiB
-centre client create lyon --grant catalog=read --grant sales-lyon=write --output lyon.toml
+
+centre client create lyon --grant catalog=read --grant sales-lyon=write --token 1h >lyon.token
 centre mirror create default/sales sales-lyon/sales --keep-deleted --pushed-by lyon
 
-site remote add centre lyon.toml
+site remote add centre lyon.token --push
 site mirror create centre:catalog catalog
-site collection create sales
-site mirror create default/sales centre:sales-lyon/sales --keep-deleted
+
 site put sales 1001 '{"item": "tea"}'
 site delete sales 1001
 

@@ -11,7 +11,7 @@ use super::node_commands::{DevArguments, InitArguments, StartArguments};
 use super::{
     access_token, backup, client, clone, cluster, collection, completions, copy, delete, diff, du,
     export, fetch, get, import, increment, lock, log, mirror, namespace, node, patch, profile, put,
-    restore, revert, scan, status, tag, watch,
+    remote, restore, revert, scan, status, tag, watch,
 };
 
 const EXAMPLES: &str = "\
@@ -151,7 +151,7 @@ pub enum Verb {
     Lock(lock::Arguments),
     /// Register other clusters for fetch, push and mirrors.
     #[command(subcommand)]
-    Remote(fetch::RemoteVerb),
+    Remote(remote::Verb),
     /// Manage mirrors: read-only replicas across clusters, with failover.
     #[command(subcommand)]
     Mirror(mirror::Verb),
@@ -179,7 +179,7 @@ impl Verb {
             Verb::Watch(_) | Verb::Diff(_) | Verb::Log(_) | Verb::Du(_) => true,
             Verb::Cluster(verb) => matches!(verb, cluster::Verb::Storage),
             Verb::Lock(arguments) => matches!(arguments.verb, Some(lock::Verb::List { .. })),
-            Verb::Remote(verb) => matches!(verb, fetch::RemoteVerb::List),
+            Verb::Remote(verb) => matches!(verb, remote::Verb::List),
             Verb::Mirror(verb) => matches!(verb, mirror::Verb::List),
             Verb::Tag(verb) => matches!(verb, tag::Verb::List { .. }),
             Verb::Namespace(verb) => matches!(verb, namespace::Verb::List),

@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use super::context::{Context, api_endpoints};
+use super::enrollment::Token;
 use super::failure::CliError;
 use super::output::extended;
 use super::{access_token, parse, text};
@@ -28,12 +29,13 @@ A client without grants may only open sessions and see itself.";
 
 const CREATE_HELP: &str = "\
 Writes a profile that contains the client's only key. Copy the file to the machine of the client,
-and delete it here.
+and delete it here. For another cluster, use --token instead, so that no key travels.
 
 Examples:
   ratoon client create shop --grant prod=write --grant stock=read
   ratoon client create alice --grant admin
   ratoon client create backup --grant prod=read --output backup.toml
+  ratoon client create shop-7 --grant catalog=read --token 7d >shop-7.token
   kubectl exec ratoon-0 -- ratoon client create bob --grant admin --output - >bob.toml";
 
 const SET_HELP: &str = "\
@@ -111,6 +113,10 @@ pub struct Output {
     /// The profile to write; `-` prints it [default: the profile NAME in the configuration directory].
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Instead of a profile, print an enrollment token that is valid for this long. With it, `ratoon remote
+    /// add` in another cluster registers its own key, once.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, conflicts_with = "output")]
+    token: Option<Duration>,
 }
 
 impl Output {
@@ -131,13 +137,23 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
                 }
             }
 
-            let new = NewProfile::stage(context, &client, &name, output, false).await?;
             let request = v1::CreateClientRequest {
                 name: name.to_string(),
                 grants: grants.to_texts(),
-                certificate_request: new.request.clone().into(),
+                ..Default::default()
             };
-            let created = client.call(request).await;
+            if let Some(ttl) = output.token {
+                let token = new_token(context, &client, &name).await?;
+                let request =
+                    v1::CreateClientRequest { token: Some(token.to_proto(ttl)), ..request };
+                client.call(request).await?;
+                return print_token(context, &token);
+            }
+
+            let new = NewProfile::stage(context, &client, &name, output, false).await?;
+            let certificate_request = new.request.clone().into();
+            let created =
+                client.call(v1::CreateClientRequest { certificate_request, ..request }).await;
             let is_printed = new.is_printed;
             let path = new.finish(created.clone().map(|it| it.certificates.unwrap_or_default()))?;
             note_missing_namespaces(context, &client, &grants).await;
@@ -152,16 +168,11 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::List => {
             let listed = client.call(v1::ListClientsRequest::default()).await?;
             let rows = listed.clients.iter().map(|client| {
-                let state = match (client.disabled, client.expected_absence_ms) {
-                    (true, _) => "disabled".to_owned(),
-                    (false, 0) => String::new(),
-                    (false, absence) => format!("may be away for {}", text::seconds(absence)),
-                };
                 vec![
                     client.name.clone(),
                     client.grants.join(" "),
                     client.guest_grants.join(" "),
-                    state,
+                    state_of(client),
                 ]
             });
             let table =
@@ -171,6 +182,13 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Set { name, grants, disabled, expected_absence } => {
             let grants = grants.as_deref().map(Grants::parse).transpose()?;
             set(context, &client, &name, grants, disabled, expected_absence).await
+        }
+        Verb::Renew { name, output: Output { token: Some(ttl), .. } } => {
+            let token = new_token(context, &client, &name).await?;
+            let request =
+                v1::UpdateClientRequest { token: Some(token.to_proto(ttl)), ..update(&name) };
+            client.call(request).await?;
+            print_token(context, &token)
         }
         Verb::Renew { name, output } => {
             let new = NewProfile::stage(context, &client, &name, output, true).await?;
@@ -204,6 +222,56 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
     }
 }
 
+fn state_of(client: &v1::Client) -> String {
+    if client.disabled {
+        "disabled".to_owned()
+    } else if client.token_expires_unix_ms > 0 {
+        format!(
+            "not enrolled; its token is valid until {}",
+            text::time(client.token_expires_unix_ms)
+        )
+    } else if client.expected_absence_ms > 0 {
+        format!("may be away for {}", text::seconds(client.expected_absence_ms))
+    } else {
+        String::new()
+    }
+}
+
+/// The profile in use, with the endpoints of all nodes, and the subject of its certificate.
+async fn own_profile(context: &Context, client: &Client) -> Result<(Profile, Subject), CliError> {
+    let mut endpoints = api_endpoints(client).await?;
+    let mut profile = Profile::load_from(&context.config_directory()?, &context.global.profile)?;
+    let own = subject_of(&profile.certificate_pem).ok_or_else(|| {
+        CliError::usage("the profile has no certificate of a client", "use another --profile")
+    })?;
+
+    endpoints.retain(|endpoint| !profile.endpoints.contains(endpoint));
+    profile.endpoints.extend(endpoints);
+    Ok((profile, own))
+}
+
+async fn new_token(context: &Context, client: &Client, name: &Name) -> Result<Token, CliError> {
+    let (profile, own) = own_profile(context, client).await?;
+    Ok(Token::generate(profile, own.cluster(), name))
+}
+
+/// Fails if the token cannot be printed, because there is no other copy.
+fn print_token(context: &Context, token: &Token) -> Result<(), CliError> {
+    let output = context.output;
+    let name = &token.client;
+    output.note(&format!(
+        "the client {name} waits for its key; save the token in a file in the other cluster, and run \
+         `ratoon remote add REMOTE FILE` there"
+    ));
+
+    let text = token.to_string();
+    let shown = if output.json { json!({"token": text}).to_string() } else { text };
+    output.line(&shown).map_err(|_| {
+        let hint = format!("`ratoon client renew {name} --token 7d` makes another");
+        Failure::new(Code::LocalFault, "the token could not be printed").hint(hint).into()
+    })
+}
+
 /// `client create --if-not-exists` for a client that exists.
 fn keep_existing(
     context: &Context,
@@ -221,7 +289,7 @@ fn keep_existing(
         ));
     }
     // A script would save any message on stdout as the profile.
-    if output.is_printed() {
+    if output.is_printed() || output.token.is_some() {
         let message = format!("the client {name} exists, and its key cannot be printed again");
         return Err(CliError::refused(
             "already_exists",
@@ -321,10 +389,7 @@ impl NewProfile {
         replaces: bool,
     ) -> Result<NewProfile, CliError> {
         let directory = context.config_directory()?;
-        let mut profile = Profile::load_from(&directory, &context.global.profile)?;
-        let own = subject_of(&profile.certificate_pem).ok_or_else(|| {
-            CliError::usage("the profile has no certificate of a client", "use another --profile")
-        })?;
+        let (mut profile, own) = own_profile(context, client).await?;
         let subject = Subject::Client { cluster: own.cluster(), name: name.clone() };
 
         let is_printed = output.is_printed();
@@ -347,10 +412,6 @@ impl NewProfile {
                 hint,
             ));
         }
-
-        let mut endpoints = api_endpoints(client).await?;
-        endpoints.retain(|endpoint| !profile.endpoints.contains(endpoint));
-        profile.endpoints.extend(endpoints);
 
         let key = ClientKey::generate(&subject)?;
         profile.key_pem = key.key_pem;

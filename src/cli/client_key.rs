@@ -18,7 +18,7 @@ impl ClientKey {
     pub fn generate(subject: &Subject) -> Result<ClientKey, Failure> {
         let generate = || {
             let key = KeyPair::generate()?;
-            let request = CertificateParams::default().serialize_request(&key)?.der().to_vec();
+            let request = request_of(&key)?;
             let mut params = CertificateParams::default();
             params.subject_alt_names = vec![SanType::URI(subject.uri().try_into()?)];
             params.is_ca = IsCa::ExplicitNoCa;
@@ -28,10 +28,21 @@ impl ClientKey {
             let certificate_pem = params.self_signed(&key)?.pem();
             Ok(ClientKey { key_pem: key.serialize_pem(), certificate_pem, request })
         };
-        generate().map_err(|error: rcgen::Error| {
-            Failure::new(Code::Internal, format!("could not generate a key: {error}"))
-        })
+        generate().map_err(key_failure)
     }
+}
+
+/// The certificate signing request for an existing key.
+pub fn request_for(key_pem: &str) -> Result<Vec<u8>, Failure> {
+    KeyPair::from_pem(key_pem).and_then(|key| request_of(&key)).map_err(key_failure)
+}
+
+fn request_of(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
+    Ok(CertificateParams::default().serialize_request(key)?.der().to_vec())
+}
+
+fn key_failure(error: rcgen::Error) -> Failure {
+    Failure::new(Code::Internal, format!("could not generate a key or its request: {error}"))
 }
 
 /// The unverified subject of a certificate; `None` if it is not a certificate of ratoon.

@@ -1,9 +1,8 @@
-//! `remote`, `fetch` and `push`: copies between clusters.
+//! `fetch` and `push`: copies between clusters.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use tokio::sync::watch;
 
 use super::address::{self, Scoped};
@@ -12,30 +11,12 @@ use super::failure::CliError;
 use super::progress::Progress;
 use super::{parse, text};
 use ratoon_api::proto::failure_from_proto;
-use ratoon_api::types::{Code, Failure, Name, ReplicationAction, Retry, Scope};
+use ratoon_api::types::{Code, Failure, ReplicationAction, Retry, Scope};
 use ratoon_api::v1::{self, ReplicationState};
-use ratoon_client::{Client, Profile};
+use ratoon_client::Client;
 
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_millis(250);
-
-const ADD_EXAMPLES: &str = "\
-This cluster stores the profile with its private key, and its nodes use it to call the other
-cluster. Give the profile's client only the permission that the replication needs:
-  read   to fetch and to mirror
-  write  to push to a mirror that was created with --pushed-by
-  own    to push otherwise, to promote, and for --max-lag
-
-The nodes connect through the proxy in their HTTPS_PROXY, if they have one.
-
-Example:
-  ratoon client create shop-7 --grant prod=read --output shop-7.toml  in the other cluster
-  ratoon remote add central shop-7.toml                               in this cluster";
-
-const RESUME_HELP: &str = "\
-Resume a remote only if the original cluster is gone, and never in a drill. `ratoon init --from`
-suspends all remotes, because the new cluster would call them with the identity of the original.
-Once a remote is resumed, its mirrors continue.";
 
 pub const FETCH_EXAMPLES: &str = "\
 The copy becomes visible atomically, when it is complete and verified. Then it is writable. Another
@@ -64,45 +45,6 @@ A push that has failed or stopped is a warning in `ratoon status` until it succe
 Examples:
   ratoon push shop/sales central:sales/shop-7
   ratoon push prod backup:prod --rate 1MB       a whole namespace";
-
-#[derive(Debug, Subcommand)]
-pub enum RemoteVerb {
-    /// Register another cluster as a remote.
-    #[command(after_help = ADD_EXAMPLES)]
-    Add {
-        /// The name of the remote in this cluster.
-        #[arg(value_parser = parse::name)]
-        name: Name,
-        /// A profile of the other cluster, from `ratoon client create`.
-        file: PathBuf,
-        /// Address at which this cluster's nodes reach the remote's API, instead of the profile's
-        /// endpoints.
-        #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse::endpoint)]
-        via: Vec<String>,
-        /// How often idle mirrors confirm that nothing has changed, from 1s to 10m. A longer one
-        /// saves traffic, and notices a broken link later.
-        #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse::duration)]
-        heartbeat: Duration,
-        /// Replace the profile of an existing remote. Replication with it continues.
-        #[arg(long)]
-        replace: bool,
-    },
-    /// List the remotes.
-    List,
-    /// Resume a remote that was suspended when this cluster was restored.
-    #[command(after_help = RESUME_HELP)]
-    Resume {
-        /// The name of the remote.
-        #[arg(value_parser = parse::name)]
-        name: Name,
-    },
-    /// Remove a remote.
-    Drop {
-        /// The name of the remote.
-        #[arg(value_parser = parse::name)]
-        name: Name,
-    },
-}
 
 #[derive(Debug, Args)]
 pub struct Arguments {
@@ -162,45 +104,6 @@ impl Arguments {
             ..Default::default()
         }
     }
-}
-
-pub async fn run_remote(context: &Context, verb: RemoteVerb) -> Result<(), CliError> {
-    let client = context.default_client()?;
-    let change = |name: &Name, resume| {
-        let remote = Some(Profile::default().to_remote(name));
-        client.call(v1::SetRemoteRequest { remote, resume, ..Default::default() })
-    };
-    let (response, shown) = match verb {
-        RemoteVerb::Add { name, file, via, heartbeat, replace } => {
-            let profile = Profile::read(&file)?;
-            let profile =
-                if via.is_empty() { profile } else { Profile { endpoints: via, ..profile } };
-            // Fails if the profile is unusable.
-            Client::connect(&profile)?;
-            let heartbeat_ms = parse::milliseconds(heartbeat);
-            let remote = Some(v1::Remote { heartbeat_ms, ..profile.to_remote(&name) });
-            let request = v1::SetRemoteRequest { remote, replace, ..Default::default() };
-            (client.call(request).await?, format!("added remote {name}"))
-        }
-        RemoteVerb::Drop { name } => {
-            (change(&name, false).await?, format!("dropped remote {name}"))
-        }
-        RemoteVerb::Resume { name } => {
-            (change(&name, true).await?, format!("resumed remote {name}"))
-        }
-        RemoteVerb::List => return list_remotes(context, &client).await,
-    };
-    context.output.response(&response, &shown)
-}
-
-async fn list_remotes(context: &Context, client: &Client) -> Result<(), CliError> {
-    let listed = client.call(v1::ListRemotesRequest::default()).await?;
-    let rows = listed.remotes.iter().map(|remote| {
-        let state = if remote.is_suspended { "suspended" } else { "active" };
-        vec![remote.name.clone(), remote.endpoints.clone(), state.to_owned()]
-    });
-    let table = text::table(&["REMOTE", "ENDPOINTS", "STATE"], &[], rows.collect());
-    context.output.response(&listed, &table)
 }
 
 /// Whether the prefix of one address names a remote of the cluster of the other address, and not a

@@ -29,6 +29,7 @@ mod digest;
 mod download;
 mod du;
 pub mod end;
+mod enrollment;
 mod export;
 mod export_marks;
 pub mod failure;
@@ -68,6 +69,7 @@ mod put;
 mod range_flags;
 mod record;
 mod record_json;
+mod remote;
 pub mod restore;
 mod revert;
 #[cfg(test)]
@@ -364,7 +366,7 @@ fn start(context: &Context, verb: Verb) -> LocalBoxFuture<'_, Result<(), CliErro
         Verb::Fetch(arguments) => fetch::run_fetch(context, arguments).boxed_local(),
         Verb::Push(arguments) => fetch::run_push(context, arguments).boxed_local(),
         Verb::Mirror(verb) => mirror::run(context, verb).boxed_local(),
-        Verb::Remote(verb) => fetch::run_remote(context, verb).boxed_local(),
+        Verb::Remote(verb) => remote::run(context, verb).boxed_local(),
         Verb::Backup(verb) => backup::run(context, verb).boxed_local(),
         Verb::Node(verb) => node::run(context, verb).boxed_local(),
         Verb::Cluster(verb) => cluster::run(context, verb).boxed_local(),

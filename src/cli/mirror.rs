@@ -328,13 +328,24 @@ async fn create_for(
         pushed_by: client.to_string(),
         ..arguments.options()
     };
-    let response = context.client_of(target.prefix.as_deref())?.call(request).await?;
+    let hub = context.client_of(target.prefix.as_deref())?;
+    let response = match hub.call(request.clone()).await {
+        // Each site has a namespace of its own, and this is usually the first thing in it.
+        Err(failure) if failure.code == Code::NamespaceNotFound => {
+            hub.create_namespace(&target.scope.namespace).await?;
+            context.output.note(&format!("created namespace {}", target.scope.namespace));
+            hub.call(request).await?
+        }
+        response => response?,
+    };
+
     let flags = [(keep_deleted, " --keep-deleted"), (arguments.without_files, " --without-files")];
     let flags: String =
         flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
     let (source, target) = (&source.scope, &target.scope);
     let shown = format!(
-        "{target} waits for {client}; there, run `ratoon mirror create {source} REMOTE:{target}{flags}`"
+        "{target} waits for {client}; there, pass --push to `ratoon remote add`, or run \
+         `ratoon mirror create {source} REMOTE:{target}{flags}`"
     );
     context.output.response(&response, &shown)
 }

@@ -89,6 +89,7 @@ impl Client {
             name: name.to_string(),
             grants: grants.to_texts(),
             certificate_request: Bytes::copy_from_slice(certificate_request),
+            token: None,
         };
         let answer = self.call(request).await?;
         answer.certificates.ok_or_else(|| missing("certificates"))

@@ -37,7 +37,7 @@ pub const HARMLESS: &str = "
     namespace create, namespace list
     collection create, collection list, collection describe, collection rename
     collection cancel, collection materialize, tag create, tag list
-    remote add, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
+    remote add, remote set, remote list, remote resume, remote drop, mirror list, mirror fence, mirror verify
     mirror pause, mirror resume
     profile create, profile list, profile renew";
 
@@ -69,6 +69,7 @@ pub const CALLING: &str = "
     tag create a/b t, tag list a/b, tag drop a/b t
     lock a/b k -- true, lock list a/b, lock break a/b k
     remote add far profiles/profiles/test.toml, remote list, remote resume far, remote drop far
+    remote set far --heartbeat 1m
     mirror create far:a a, mirror list, mirror promote a, mirror fence a, mirror verify a
     mirror pause a, mirror resume a
     mirror drop a

@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from nodes import COLLECTION, host_and_port, wait_for
+from nodes import COLLECTION, Relay, host_and_port, wait_for
 
 
 def test_a_site_that_boots_in_1970_serves_its_clients(lab):
@@ -65,6 +65,34 @@ def test_the_key_of_a_site_feeds_its_archive_and_cannot_harm_it(lab):
     centre.ok("get prod/sales file --json")
 
 
+def test_one_token_enrolls_one_site(lab):
+    centre, site, clone = (lab.cluster(name=name) for name in ("centre", "site", "clone"))
+    token = centre.directory / "lyon.token"
+    token.write_text(centre.ok("client create lyon --grant prod=read --grant lyon=write --token 1h"))
+    centre.ok("mirror create till/sales lyon/sales --keep-deleted --pushed-by lyon")
+    assert "not enrolled" in centre.ok("client list")
+
+    # This fails after the token is used. The next attempt must present the same key.
+    assert "heartbeat" in site.run("remote add centre --push --heartbeat 1h", token).stderr
+    assert "not enrolled" not in centre.ok("client list")
+    assert "till/sales is pushed to centre:lyon/sales" in site.ok("remote add centre --push", token)
+    site.ok(f"mirror create centre:{COLLECTION} prod/prices")
+    assert not list(site.directory.rglob("*.enrolling"))
+
+    assert "is used up" in clone.run("remote add centre --push", token).stderr
+    assert "centre" not in clone.ok("remote list")
+    site.ok("put till/sales 1001 tea")
+    wait_for("the sale", lambda: centre.run("get lyon/sales 1001").returncode == 0)
+
+    token.write_text(centre.ok("client renew lyon --token 1h --json"))
+    site.ok("remote add centre --replace", token)
+    relay = Relay(lab, centre.nodes[0].api)
+    site.ok("remote set centre --via", relay.address)
+    site.ok("put till/sales 1002 tea")
+    wait_for("the next sale", lambda: centre.run("get lyon/sales 1002").returncode == 0)
+    wait_for("the new address to be used", relay.client_bytes)
+
+
 def test_a_pushed_mirror_is_paused_at_its_source(lab):
     centre, site, _ = lab.centre_and_site()
     site.ok(f"mirror create {COLLECTION} centre:prod/sales")
@@ -96,10 +124,10 @@ def test_mirrors_use_the_proxy_of_their_node(lab):
 
     lab.environment |= {"HTTPS_PROXY": f"http://shop:secret@127.0.0.1:{proxy.server_address[1]}"}
     site = lab.cluster(name="site")
-    profile = centre.directory / "site.toml"
-    centre.ok("client create site --grant prod=read --output", profile)
+    token = centre.directory / "site.token"
+    token.write_text(centre.ok("client create site --grant prod=read --token 1h"))
     # Only the proxy knows this name.
-    site.ok("remote add centre --via centre.invalid:443", profile)
+    site.ok("remote add centre --via centre.invalid:443", token)
 
     centre.ok(f"put {COLLECTION} tea 3.50")
     site.ok(f"mirror create centre:{COLLECTION} prod/prices")
@@ -110,7 +138,7 @@ def test_mirrors_use_the_proxy_of_their_node(lab):
 @pytest.mark.slow
 def test_an_idle_site_is_silent_between_its_heartbeats_and_a_change_does_not_wait_for_one(lab):
     centre, site, relay = lab.centre_and_site()
-    site.ok(f"remote add centre {centre.directory / 'site.toml'} --via {relay.address} --heartbeat 10m --replace")
+    site.ok("remote set centre --heartbeat 10m")
     site.ok(f"mirror create centre:{COLLECTION} prod/prices")
     site.ok(f"mirror create {COLLECTION} centre:prod/sales --keep-deleted")
 

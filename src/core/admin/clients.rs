@@ -5,9 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ratoon_access::enrollment::{Attempt, Redemption};
 use ratoon_jobs::host::Host;
+use ratoon_model::proto::internal::v1::UpdateClient;
 use ratoon_model::types::{
-    BearerToken, Code, Command, Failure, Grants, Name, RegisteredClient, Validity,
+    BearerToken, Code, Command, Consistency, Failure, Grants, Name, RegisteredClient, Validity,
 };
 use ratoon_replica::not_ready;
 
@@ -103,4 +105,22 @@ pub async fn register_administrator(
         }
         result => result.map(|_| name),
     }
+}
+
+/// Registers the key of a client that has an enrollment token. Anyone may ask, so neither an invalid
+/// token nor a retry costs a log entry.
+pub async fn enroll_client(host: &Arc<dyn Host>, redemption: Redemption) -> Result<(), Failure> {
+    let state = host.view(Consistency::Linearizable).await?;
+    if redemption.check(&*state.view, state.now)? == Attempt::Repeated {
+        return Ok(());
+    }
+    drop(state);
+
+    let update = UpdateClient {
+        name: redemption.client.to_string(),
+        key: Some(redemption.key.to_vec().into()),
+        redeemed_token: Some(redemption.token.to_vec().into()),
+        ..Default::default()
+    };
+    host.commit(Command::from(update)).await.map(drop)
 }

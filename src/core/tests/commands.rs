@@ -297,6 +297,6 @@ fn equivalent_requests_are_admitted_as_the_same_command() {
     assert_eq!(admitted(without_settings.into()), Command::create_collection(named("a/c")));
     let remote =
         Some(v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() });
-    let resume = v1::SetRemoteRequest { remote, replace: true, resume: true, session: None };
+    let resume = v1::SetRemoteRequest { remote, replace: true, resume: true, ..Default::default() };
     assert_eq!(admitted(resume.into()), Command::resume_remote(name("r")));
 }

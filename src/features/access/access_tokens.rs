@@ -15,7 +15,7 @@ use ratoon_store::read;
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::permissions::client_not_found;
 
-use crate::tables::{ACCESS_TOKENS, AccessTokenRow, TOKEN_RESTRICTIONS};
+use crate::tables::{ACCESS_TOKENS, TOKEN_RESTRICTIONS, TokenRow};
 
 type AccessTokens = BTreeMap<(Name, TokenId), AccessToken>;
 
@@ -41,7 +41,7 @@ pub fn access_tokens(view: &dyn View, client: &Name) -> Result<Vec<AccessToken>,
 fn with_restriction(
     view: &dyn View,
     client: &Name,
-    AccessTokenRow { hash, expires }: AccessTokenRow,
+    TokenRow { hash, expires }: TokenRow,
 ) -> Result<AccessToken, StateError> {
     let key = (client.clone(), TokenId::of(&hash));
     let Some(row) = TOKEN_RESTRICTIONS.get(view, &key)? else {
@@ -85,7 +85,7 @@ pub fn create_access_token(
 
     remove_access_tokens(tx, client, is_over);
     let id = TokenId::of(&hash);
-    let row = AccessTokenRow { hash, expires };
+    let row = TokenRow { hash, expires };
     ACCESS_TOKENS.put(tx, &(client.clone(), id), &row);
     if let Some(grants) = &restriction {
         let key = (client.clone(), id);

@@ -14,7 +14,8 @@ use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::permissions::client_not_found;
 use ratoon_store::{read, stored};
 
-use super::{access_tokens, guests, isolation, s3_keys};
+use super::tables::ENROLLMENT_TOKENS;
+use super::{access_tokens, enrollment, guests, isolation, s3_keys};
 
 /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
 pub fn create_client(
@@ -61,6 +62,7 @@ pub fn update_client(
     put_client(tx, client)?;
     if becomes_disabled {
         isolation::evict_client(tx, name)?;
+        ENROLLMENT_TOKENS.delete(tx, name);
     } else if has_new_key {
         revoke_credentials(tx, name);
     }
@@ -87,6 +89,7 @@ pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestE
     idempotency::forget_idempotency_keys(tx, name)?;
     tokens::revoke_tokens(tx, Some(name))?;
     guests::end_invitations_of(tx, name);
+    ENROLLMENT_TOKENS.delete(tx, name);
     CLIENTS.delete(tx, name);
     Arc::make_mut(&mut tx.state.register).clients.remove(name);
     Ok(())
@@ -135,5 +138,7 @@ pub fn describe_client(
         disabled: client.disabled,
         guest_grants: Grants { namespaces, ..Grants::default() }.to_texts(),
         expected_absence_ms: read::expected_absence_ms(view, client.name.as_str())?,
+        token_expires_unix_ms: enrollment::token_expiry(view, client)?
+            .map_or(0, |at| at.as_millis()),
     })
 }

@@ -10,6 +10,7 @@ use ratoon_store::commands::hash_from;
 use ratoon_store::transaction::audit::Audit;
 use ratoon_store::transaction::plan::{Planned, Rules};
 
+use super::enrollment::{self, Redemption};
 use super::{access_tokens, clients};
 
 pub fn create_client(message: CreateClient) -> Planned<()> {
@@ -18,9 +19,14 @@ pub fn create_client(message: CreateClient) -> Planned<()> {
         hash_from("key's hash", &message.key)?,
         Grants::parse(&message.grants)?,
     );
-    Ok(Rules::admin()
-        .audit(Audit::access("create client", format!("{} with {}", client.name, client.grants)))
-        .call(move |tx| clients::create_client(tx, client)))
+    let token_ttl = message.token_ttl_ms.map(ttl_from).transpose()?;
+    let audit = Audit::access("create client", format!("{} with {}", client.name, client.grants));
+    Ok(Rules::admin().audit(audit).call(move |tx| {
+        if let Some(ttl) = token_ttl {
+            enrollment::issue_token(tx, &client.name, client.key, ttl)?;
+        }
+        clients::create_client(tx, client)
+    }))
 }
 
 pub fn update_client(message: UpdateClient) -> Planned<()> {
@@ -30,10 +36,20 @@ pub fn update_client(message: UpdateClient) -> Planned<()> {
         Some(list) => Some(Grants::parse(&list.grants)?),
         None => None,
     };
+    let token_ttl = message.token_ttl_ms.map(ttl_from).transpose()?;
+    let redeemed =
+        message.redeemed_token.map(|hash| hash_from("token's hash", &hash)).transpose()?;
+    let redemption =
+        redeemed.zip(key).map(|(token, key)| Redemption { client: name.clone(), token, key });
     let UpdateClient { disabled, expected_absence_ms, .. } = message;
 
     let new_grants = grants.as_ref().map(|grants| format!(" with {grants}")).unwrap_or_default();
-    let new_key = if key.is_some() { " with a new key" } else { "" };
+    let new_key = match (key, token_ttl, redeemed) {
+        (None, ..) => "",
+        (_, Some(_), _) => " with an enrollment token",
+        (_, _, Some(_)) => " with a key for its enrollment token",
+        _ => " with a new key",
+    };
     let new_state = match disabled {
         Some(true) => " disabled",
         Some(false) => " enabled",
@@ -42,7 +58,13 @@ pub fn update_client(message: UpdateClient) -> Planned<()> {
     Ok(Rules::admin()
         .audit(Audit::access("update client", format!("{name}{new_grants}{new_key}{new_state}")))
         .call(move |tx| {
+            if let Some(redemption) = redemption {
+                redemption.check(tx, tx.time())?;
+            }
             clients::update_client(tx, &name, key, grants, disabled)?;
+            if let Some((hash, ttl)) = key.zip(token_ttl) {
+                enrollment::issue_token(tx, &name, hash, ttl)?;
+            }
             expected_absence_ms.map_or(Ok(()), |ms| clients::expect_absence(tx, &name, ms))
         }))
 }
@@ -57,14 +79,8 @@ pub fn drop_client(request: v1::DropClientRequest) -> Planned<v1::DropClientResp
 
 pub fn create_access_token(message: CreateAccessToken) -> Planned<v1::CreateAccessTokenResponse> {
     let client = client_from(&message.client)?;
-    let ttl = Duration::from_millis(message.ttl_ms);
+    let ttl = ttl_from(message.ttl_ms)?;
     let hash = hash_from("token's hash", &message.secret_hash)?;
-    if ttl.is_zero() || ttl > ACCESS_TOKEN_TTL_MAX {
-        let longest = ShownDuration(ACCESS_TOKEN_TTL_MAX);
-        return Err(DecodeError::refused(format!(
-            "an access token expires after 1 ms to {longest}"
-        )));
-    }
     let restriction = match &message.grants[..] {
         [] => None,
         grants => Some(Grants::parse(grants)?),
@@ -91,6 +107,15 @@ pub fn revoke_access_token(
             access_tokens::revoke_access_token(tx, &client, id)?;
             Ok(v1::RevokeAccessTokenResponse { index: tx.index() })
         }))
+}
+
+fn ttl_from(ttl_ms: u64) -> Result<Duration, DecodeError> {
+    let ttl = Duration::from_millis(ttl_ms);
+    if ttl.is_zero() || ttl > ACCESS_TOKEN_TTL_MAX {
+        let longest = ShownDuration(ACCESS_TOKEN_TTL_MAX);
+        return Err(DecodeError::refused(format!("a token expires after 1 ms to {longest}")));
+    }
+    Ok(ttl)
 }
 
 /// The audit line for a change of an access token. It goes to the part for data: every client can

@@ -3,6 +3,7 @@
 pub mod access_tokens;
 pub(crate) mod clients;
 pub mod commands;
+pub mod enrollment;
 pub mod guests;
 pub mod hooks;
 pub(crate) mod isolation;

@@ -24,7 +24,7 @@ const REMOTE_BYTES_MAX: usize = 16 * KIB;
 /// The lowest rate limit of a replication, bytes per second.
 const REPLICATION_RATE_MIN: u64 = KIB as u64;
 
-/// Adds or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
+/// Adds, changes or replaces a remote. It also removes a remote that has no endpoints, and lets a restored
 /// cluster call a remote again.
 pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteResponse> {
     let remote = request.remote.unwrap_or_default();
@@ -41,7 +41,7 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteRespons
     }
     let name = Name::parse("remote", &remote.name)?;
 
-    let action = match (request.resume, remote.endpoints.is_empty()) {
+    let action = match (request.resume, remote.endpoints.is_empty() && !request.update) {
         (true, _) => "resume remote",
         (false, true) => "drop remote",
         (false, false) => "set remote",
@@ -49,6 +49,8 @@ pub fn set_remote(request: v1::SetRemoteRequest) -> Planned<v1::SetRemoteRespons
     Ok(Rules::admin().audit(Audit::access(action, &name)).call(move |tx| {
         if request.resume {
             state::resume_remote(tx, &name)?;
+        } else if request.update {
+            state::update_remote(tx, &name, remote)?;
         } else {
             state::set_remote(tx, &name, &remote, request.replace)?;
         }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use ratoon_core::features::access;
 use ratoon_core::store::read;
-use ratoon_model::proto::internal::v1::UpdateClient;
+use ratoon_model::proto::internal::v1::{CreateClient, UpdateClient};
 use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{client_from, consistency_from};
-use ratoon_model::types::{self, BearerToken, Command, Failure, Grants, TokenId};
+use ratoon_model::types::{self, BearerToken, Code, Command, Failure, Grants, TokenId};
 use ratoon_net::PublicKey;
 use ratoon_node::StateView;
 
@@ -19,6 +20,39 @@ fn own_or_named(caller: &types::RegisteredClient, name: &str) -> Result<types::N
     if name.is_empty() { Ok(caller.name.clone()) } else { Ok(client_from(name)?) }
 }
 
+/// The key that an administrator gives to a client, or the enrollment token that stands in for it.
+struct NewKey {
+    hash: Bytes,
+    token_ttl_ms: Option<u64>,
+    certificates: Option<Certificates>,
+}
+
+impl Services {
+    fn new_key(
+        &self,
+        client: &str,
+        certificate_request: &[u8],
+        token: Option<EnrollmentToken>,
+    ) -> Result<NewKey, Failure> {
+        let client = client_from(client)?;
+        match token {
+            Some(_) if !certificate_request.is_empty() => {
+                let message = "send either a certificate request or an enrollment token";
+                Err(Failure::new(Code::InvalidArgument, message))
+            }
+            Some(token) => {
+                let hash = access::enrollment::token_hash(&token.secret)?.to_vec().into();
+                Ok(NewKey { hash, token_ttl_ms: Some(token.ttl_ms), certificates: None })
+            }
+            None => {
+                let key = PublicKey::of_request(certificate_request)?;
+                let certificates = Some(self.handle.issue_client(&client, &key)?);
+                Ok(NewKey { hash: key.hash().to_vec().into(), token_ttl_ms: None, certificates })
+            }
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl Clients for Services {
     async fn create_client(
@@ -26,13 +60,12 @@ impl Clients for Services {
         caller: Caller,
         request: CreateClientRequest,
     ) -> Result<CreateClientResponse, Failure> {
-        let CreateClientRequest { name, grants, certificate_request } = request;
-        let name = client_from(&name)?;
-        let grants = Grants::parse(&grants)?;
-        let key = PublicKey::of_request(&certificate_request)?;
-        let certificates = Some(self.handle.issue_client(&name, &key)?);
-        let key = key.hash();
-        let index = self.commit(&caller, Command::create_client(name, key, grants)).await?;
+        let CreateClientRequest { name, grants, certificate_request, token } = request;
+        let NewKey { hash, token_ttl_ms, certificates } =
+            self.new_key(&name, &certificate_request, token)?;
+        let grants = Grants::parse(&grants)?.to_texts();
+        let command = CreateClient { name, key: hash, grants, token_ttl_ms };
+        let index = self.commit(&caller, command.into()).await?;
         Ok(CreateClientResponse { certificates, index })
     }
 
@@ -47,23 +80,18 @@ impl Clients for Services {
             disabled,
             certificate_request,
             expected_absence_ms,
+            token,
         } = request;
-        let name = client_from(&name)?;
-        let (certificates, key) = if certificate_request.is_empty() {
-            (None, None)
-        } else {
-            let key = PublicKey::of_request(&certificate_request)?;
-            (Some(self.handle.issue_client(&name, &key)?), Some(key.hash()))
-        };
-        let key = key.map(|key| key.to_vec().into());
-        let command = Command::UpdateClient(UpdateClient {
-            name: name.to_string(),
-            key,
-            grants,
-            disabled,
-            expected_absence_ms,
-        });
-        let index = self.commit(&caller, command).await?;
+        let mut command =
+            UpdateClient { name, grants, disabled, expected_absence_ms, ..Default::default() };
+        let mut certificates = None;
+        if token.is_some() || !certificate_request.is_empty() {
+            let key = self.new_key(&command.name, &certificate_request, token)?;
+            command.key = Some(key.hash);
+            command.token_ttl_ms = key.token_ttl_ms;
+            certificates = key.certificates;
+        }
+        let index = self.commit(&caller, command.into()).await?;
         Ok(UpdateClientResponse { certificates, index })
     }
 

@@ -1,14 +1,17 @@
-//! Enrollment of new machines, and the notices that stop old nodes after a takeover. This is the
+//! Enrollment of new nodes and clients, and the notices that stop old nodes after a takeover. This is the
 //! only service open to anonymous clients. They authenticate with a secret in the request, which
 //! must not be logged.
 
 use std::sync::Arc;
 
+use ratoon_core::admin;
+use ratoon_core::features::access::enrollment::{Redemption, token_hash};
 use ratoon_core::features::recovery;
 use ratoon_model::limits;
-use ratoon_model::proto::addresses_from;
 use ratoon_model::proto::v1::*;
+use ratoon_model::proto::{addresses_from, client_from};
 use ratoon_model::types::{ClusterId, Code, Failure};
+use ratoon_net::PublicKey;
 use ratoon_node::Joining;
 
 use super::Services;
@@ -57,6 +60,20 @@ impl Enrollment for Services {
         let request = joining(request, self.handle.cluster())?;
         let enrolled = self.handle.enroll(caller, request).await?;
         Ok(enrolled)
+    }
+
+    async fn enroll_client(
+        &self,
+        _: Arc<Connection>,
+        request: EnrollClientRequest,
+    ) -> Result<EnrollClientResponse, Failure> {
+        let client = client_from(&request.name)?;
+        let token = token_hash(&request.secret)?;
+        let key = PublicKey::of_request(&request.certificate_request)?;
+
+        let redemption = Redemption { client: client.clone(), token, key: key.hash() };
+        admin::enroll_client(&self.handle.host(), redemption).await?;
+        Ok(EnrollClientResponse { certificates: Some(self.handle.issue_client(&client, &key)?) })
     }
 
     async fn request_token(

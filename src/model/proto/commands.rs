@@ -113,6 +113,7 @@ impl Command {
             name: name.to_string(),
             key: Bytes::copy_from_slice(&key),
             grants: grants.to_texts(),
+            token_ttl_ms: None,
         })
     }
 
@@ -128,7 +129,7 @@ impl Command {
             key: key.map(|key| Bytes::copy_from_slice(&key)),
             grants: grants.as_ref().map(Into::into),
             disabled,
-            expected_absence_ms: None,
+            ..Default::default()
         })
     }
 

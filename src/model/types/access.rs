@@ -152,7 +152,7 @@ impl RegisteredClient {
         }
     }
 
-    pub(super) fn require_enabled(&self) -> Result<(), Failure> {
+    pub fn require_enabled(&self) -> Result<(), Failure> {
         self.require_key(&self.key)
     }
 

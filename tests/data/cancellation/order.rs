@@ -17,7 +17,7 @@ fn calls(cluster: &Cluster) -> Vec<(&'static rpc::Method, Vec<u8>)> {
     let request = rcgen::CertificateParams::default().serialize_request(&key).unwrap();
     let certificate_request = request.der().to_vec().into();
     let calls = vec![
-        call(v1::CreateClientRequest { name: app(), grants: Vec::new(), certificate_request }),
+        call(v1::CreateClientRequest { name: app(), certificate_request, ..Default::default() }),
         call(v1::UpdateClientRequest { name: app(), disabled: Some(false), ..Default::default() }),
         call(v1::CreateAccessTokenRequest { client: app(), ttl_ms: 600_000, grants: Vec::new() }),
         call(v1::CreateS3KeyRequest { client: app() }),

@@ -4,4 +4,5 @@
 mod access_tokens;
 mod clients;
 mod credentials;
+mod enrollment;
 mod isolation;

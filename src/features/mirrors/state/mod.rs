@@ -228,13 +228,33 @@ pub fn set_remote(
     match known {
         Some(known) if !replace && known != *new => {
             let failure = Failure::new(Code::AlreadyExists, format!("there is a remote {name}"));
-            return Err(failure.hint("--replace changes its endpoints or its key").into());
+            return Err(failure
+                .hint("--replace changes its key, and `ratoon remote set` its options")
+                .into());
         }
         None if REMOTES.scan().rows(view).count() >= REMOTES_MAX => {
             return Err(limit_reached("remotes", REMOTES_MAX as u64).into());
         }
         _ => REMOTES.put(tx, name, new),
     }
+    tx.starts_work = true;
+    Ok(())
+}
+
+/// Changes the endpoints and the heartbeat of a remote, as far as `new` has them.
+pub fn update_remote(
+    tx: &mut Transaction<'_>,
+    name: &Name,
+    new: v1::Remote,
+) -> Result<(), RequestError> {
+    let mut updated = remote(tx, name.as_str())?;
+    if !new.endpoints.is_empty() {
+        updated.endpoints = new.endpoints;
+    }
+    if new.heartbeat_ms != 0 {
+        updated.heartbeat_ms = new.heartbeat_ms;
+    }
+    REMOTES.put(tx, name, &updated);
     tx.starts_work = true;
     Ok(())
 }

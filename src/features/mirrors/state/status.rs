@@ -57,6 +57,7 @@ pub fn remote(view: &dyn View, name: &str) -> Result<v1::Remote, RequestError> {
 pub fn list_remotes(view: &dyn View) -> Result<Vec<v1::Remote>, StateError> {
     let remotes = REMOTES.scan().rows(view).map(|row| {
         let v1::Remote { name, endpoints, server_name, is_suspended, heartbeat_ms, .. } = row?.1;
+        let heartbeat_ms = milliseconds(super::heartbeat_of(heartbeat_ms));
         let empty = v1::Remote::default();
         Ok(v1::Remote { name, endpoints, server_name, is_suspended, heartbeat_ms, ..empty })
     });
