@@ -4,7 +4,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: $(shell grep -oE '^[a-z-]+:' $(MAKEFILE_LIST) | tr -d :)
+.PHONY: $(shell grep -oE '^[a-z0-9-]+:' $(MAKEFILE_LIST) | tr -d :)
 
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 
@@ -43,7 +43,7 @@ FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft-0-9,rato
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
 
 help: ## List the targets.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 prepare: ## Install what a build needs. Then plain cargo and rust-analyzer work.
 	@.ci/prepare
@@ -122,6 +122,7 @@ test-build: wheel faulty
 pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
 	$(BUILD) $(LIBRARY) --example bucket
+	$(BUILD) --bin ratoon-chaos
 	RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt \
 	  python -m pytest -q $(if $(filter tests/%,$(ARGS)),,tests) $(ARGS)
 
@@ -169,6 +170,11 @@ library-package:
 deploy-test: binary
 	@.ci/prepare deploy-test
 	tests/operations/deploy/run "$(BIN)/ratoon" $(ARGS)
+
+arm64: ## Cross-compile the binary for arm64, and run a join and a mirror under qemu. For production: PROFILE=release.
+	@.ci/prepare arm64
+	tests/operations/arm64/build $(FLAGS)
+	tests/operations/arm64/run "$(TARGET)/arm64/aarch64-unknown-linux-gnu/$(DIRECTORY)/ratoon"
 
 release-check: ## Run the long form of every check, and test the packages. It continues after an interruption.
 	.ci/release-check

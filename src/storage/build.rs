@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Ok(());
     }
     let prepared = Command::new("./prepare-rocksdb")
-        .arg(env::var("PROFILE")?)
+        .args([env::var("PROFILE")?, env::var("CARGO_CFG_TARGET_ARCH")?])
         .stderr(Stdio::inherit())
         .output()?;
     if !prepared.status.success() {
