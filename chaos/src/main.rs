@@ -33,7 +33,7 @@ Exit codes: 0 passed, 1 a check failed, 2 usage error, 70 the run itself failed,
 #[derive(Debug, Parser)]
 #[command(name = "ratoon-chaos", version, after_help = EXAMPLES, max_term_width = 100)]
 struct Arguments {
-    #[arg(required_unless_present = "list")]
+    #[arg(required_unless_present_any = ["list", "power_disk"])]
     scenario: Option<String>,
     /// List the scenarios.
     #[arg(long)]
@@ -58,6 +58,9 @@ struct Arguments {
     /// Keep data and logs even if the run passes.
     #[arg(long)]
     keep_data: bool,
+    /// For tests in Python: mount a disk here until stdin ends. Each line on stdin is the seed of a power loss.
+    #[arg(long, value_name = "DIR", hide = true)]
+    power_disk: Option<PathBuf>,
 }
 
 #[tokio::main]
@@ -91,6 +94,9 @@ fn plans() -> impl Iterator<Item = Plan> {
 }
 
 async fn execute(arguments: Arguments) -> Result<ExitCode> {
+    if let Some(directory) = &arguments.power_disk {
+        return serve_power_disk(directory).map(|()| ExitCode::SUCCESS);
+    }
     let Some(name) = &arguments.scenario else {
         plans().for_each(|plan| println!("{:<16} {}", plan.name, plan.about));
         SCRIPTS.iter().for_each(|script| println!("{:<16} {}", script.name, script.about));
@@ -126,6 +132,17 @@ async fn run_plan(name: &str, duration: Option<Duration>, options: &RunOptions) 
         plan.set_duration(duration).map_err(anyhow::Error::msg)?;
     }
     ratoon_runner::run(&plan, options, Box::new(|line| eprintln!("{line}"))).await
+}
+
+/// Prints a line when the disk is mounted, and the number of lost blocks after each power loss.
+fn serve_power_disk(directory: &Path) -> Result<()> {
+    let blocks = directory.with_extension("blocks");
+    let disk = power::PowerFs::mount(&blocks, directory).context("mount a FUSE file system")?;
+    println!("mounted");
+    for seed in std::io::stdin().lines() {
+        println!("{}", disk.lose_power(seed?.parse()?)?.blocks_lost);
+    }
+    Ok(())
 }
 
 /// Links the binaries of the nodes into `directory`, so that a build during the run replaces none

@@ -2,6 +2,7 @@
 // can begin and end it while the process runs.
 //
 //   sync_ms          fsync and fdatasync take this much longer
+//   real_sync        1: they also sync, which only a test that cuts the power needs
 //   clock_seconds    is added to the real time
 //   ballast_bytes    memory that the process keeps resident
 //
@@ -23,7 +24,7 @@
 
 enum { POLL_MS = 100, SYNC_STEP_MS = 10 };
 
-static atomic_long sync_ms, clock_seconds;
+static atomic_long sync_ms, real_sync, clock_seconds;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
 static long read_fault(const char *name) {
@@ -48,6 +49,7 @@ static void resize_ballast(long bytes) {
 
 static void load_faults(void) {
     sync_ms = read_fault("sync_ms");
+    real_sync = read_fault("real_sync");
     clock_seconds = read_fault("clock_seconds");
     resize_ballast(read_fault("ballast_bytes"));
 }
@@ -85,10 +87,10 @@ static int delay_sync(int file) {
     return 0;
 }
 
-// The real sync is left out. No test cuts the power, and a busy disk must not look like a fault.
-int fsync(int file) { return delay_sync(file); }
+// By default the real sync is left out, because a busy disk must not look like a fault.
+int fsync(int file) { return real_sync ? syscall(SYS_fsync, file) : delay_sync(file); }
 
-int fdatasync(int file) { return delay_sync(file); }
+int fdatasync(int file) { return real_sync ? syscall(SYS_fdatasync, file) : delay_sync(file); }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     // The allocator asks for the time before the constructor has run.

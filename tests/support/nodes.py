@@ -177,9 +177,9 @@ class Lab:
 class Relay:
     """A TCP link in front of `target`. While it is cut, it closes all connections."""
 
-    def __init__(self, lab: Lab, target: str, round_trip_ms: int = 0):
+    def __init__(self, lab: Lab, target: str, round_trip_ms: int = 0, bytes_per_second: int = 0):
         self.lab = lab
-        opened = lab.ask("new_relay", target=target, round_trip_ms=round_trip_ms)
+        opened = lab.ask("new_relay", target=target, round_trip_ms=round_trip_ms, bytes_per_second=bytes_per_second)
         self.address = opened["address"]
         self._state = {"number": opened["number"], "is_cut": False, "client_bytes_max": None}
 

@@ -45,6 +45,8 @@ enum Request {
     NewRelay {
         target: String,
         round_trip_ms: u64,
+        /// 0: no limit.
+        bytes_per_second: u64,
     },
     /// Cuts a relay, or lets its clients send only so much. Returns what they have sent.
     Relay {
@@ -126,8 +128,9 @@ impl Lab {
                 self.cluster(cluster)?.start_voters().await.map(|()| Value::Null)
             }
             Request::Node { cluster, number, action } => self.act(cluster, number, action),
-            Request::NewRelay { target, round_trip_ms } => {
+            Request::NewRelay { target, round_trip_ms, bytes_per_second } => {
                 let relay = TcpProxy::open(&[target], Duration::from_millis(round_trip_ms)).await?;
+                relay.limit(bytes_per_second);
                 let opened = json!({"number": self.relays.len(), "address": relay.endpoints[0]});
                 self.relays.push(relay);
                 Ok(opened)

@@ -168,13 +168,19 @@ impl Shared {
         let reading = async move {
             let mut buffer = vec![0; 1 << 16];
             let mut free_at = Instant::now();
-            while let Ok(length @ 1..) = from.read(&mut buffer).await {
+            loop {
+                // A slow link delivers small pieces steadily, and not a large one now and then.
+                let rate = self.rate.load(Ordering::Relaxed);
+                let room = if rate == 0 {
+                    buffer.len()
+                } else {
+                    buffer.len().min(rate.div_ceil(8) as usize)
+                };
+                let Ok(length @ 1..) = from.read(&mut buffer[..room]).await else { break };
                 if sender.send(self.receive(origin, &buffer[..length])).is_err() {
                     break;
                 }
-                if let Some(us) =
-                    (length as u64 * 1_000_000).checked_div(self.rate.load(Ordering::Relaxed))
-                {
+                if let Some(us) = (length as u64 * 1_000_000).checked_div(rate) {
                     free_at = free_at.max(Instant::now() - BURST) + Duration::from_micros(us);
                     sleep_until(free_at).await;
                 }
