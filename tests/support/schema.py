@@ -14,7 +14,7 @@ PROTO = Path(__file__).parents[2] / "proto"
 def _compile() -> descriptor_pb2.FileDescriptorSet:
     with tempfile.NamedTemporaryFile() as output:
         options = [f"--proto_path={PROTO}", "--include_imports", f"--descriptor_set_out={output.name}"]
-        subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *options, *sorted(PROTO.glob("ratoon/v1/*.proto"))], check=True)
+        subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *options, *sorted(PROTO.glob("ratoon/v1/*.proto")), PROTO / "ratoon/mirrors/v1/mirrors.proto"], check=True)
         return descriptor_pb2.FileDescriptorSet.FromString(output.read())
 
 
