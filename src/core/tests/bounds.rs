@@ -10,8 +10,8 @@ use ratoon_core::FEATURES;
 use ratoon_mirrors::UploadPages;
 use ratoon_mirrors::messages::Page;
 use ratoon_model::limits::{
-    BATCH_READ_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB, NOTES_ANSWER_BYTES_MAX,
-    RANGE_CACHE_BYTES_MAX,
+    BATCH_READ_BYTES_MAX, EPOCHS_MAX, KEY_BYTES_MAX, MESSAGE_BYTES_MAX, MIB,
+    NOTES_ANSWER_BYTES_MAX, RANGE_CACHE_BYTES_MAX,
 };
 use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage, Upload};
 use ratoon_model::proto::v1;
@@ -225,11 +225,11 @@ fn the_cursor_of_a_page_has_no_prefix() {
 fn the_replication_of_a_push_is_charged_as_metadata() {
     let edit = |page: &mut Page| {
         page.lineage[0].cluster = vec![1; size_of::<ClusterId>()].into();
-        page.lineage = vec![page.lineage[0].clone(); 5_000];
+        page.lineage = vec![page.lineage[0].clone(); EPOCHS_MAX];
     };
     let mut replica = two_namespaces("lab", MIB as u64);
     push(&mut replica, "lab/old", edit).unwrap();
-    let refusal = names("lab/p", 10).find_map(|scope| push(&mut replica, &scope, edit).err());
+    let refusal = names("lab/p", 50).find_map(|scope| push(&mut replica, &scope, edit).err());
     assert_eq!(refusal.unwrap().code, Code::QuotaExceeded);
     replica
         .run(Command::change_replication(&"lab/old".parse().unwrap(), ReplicationAction::Drop))

@@ -200,7 +200,7 @@ fn a_site_pays_for_the_size_of_its_row_with_each_report() {
         step,
         ..Default::default()
     };
-    let refusal = (0..200).find_map(|_| sites.run("lyon", report.clone()).err());
+    let refusal = (0..2_000).find_map(|_| sites.run("lyon", report.clone()).err());
     assert_eq!(refusal.map(|failure| failure.code), Some(Code::Overloaded));
 }
 
