@@ -1,12 +1,13 @@
 //! Enrollment tokens. `client create --token` prints one, and with it `remote add` registers a key that
 //! never leaves its cluster.
 
-use std::fmt;
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fmt, fs};
 
 use data_encoding::BASE64URL_NOPAD;
-use ratoon_api::types::{ClusterId, Digest, Failure, Name, Subject, TokenId};
+use ratoon_api::types::{ClusterId, Code, Digest, Failure, Name, Subject, TokenId};
 use ratoon_client::{Client, ClientOptions, Profile, v1};
 use serde::{Deserialize, Serialize};
 
@@ -56,14 +57,12 @@ impl Token {
     }
 
     /// Makes a key, and registers it. Returns the client's profile, and a file that the caller removes
-    /// once it has stored the profile. The file has the key, so that a command that is repeated after any
+    /// once it has succeeded. The file has the key, so that a command that is repeated after any
     /// failure presents the same one.
     pub async fn redeem(&self, context: &Context) -> Result<(Profile, PathBuf), CliError> {
         let id = TokenId::of(&Digest::of(&self.secret).0);
         let staged = context.config_directory()?.join(format!("profiles/{id}.enrolling"));
-        if !staged.exists() {
-            self.new_profile()?.save_as(&staged)?;
-        }
+        self.stage_key(&staged)?;
         let profile =
             Profile { endpoints: self.endpoints.clone(), file: None, ..Profile::read(&staged)? };
 
@@ -74,8 +73,30 @@ impl Token {
         };
         let anonymous =
             Profile { certificate_pem: String::new(), key_pem: String::new(), ..profile.clone() };
-        let enrolled = connect(context, &anonymous)?.call(request).await?;
+        let enrolled =
+            connect(context, &anonymous)?.call(request).await.inspect_err(|failure| {
+                if [Code::TokenUnknown, Code::TokenUsed, Code::TokenExpired].contains(&failure.code)
+                {
+                    // The key will never be registered. A leftover file is private, and commands ignore it.
+                    let _removed = fs::remove_file(&staged);
+                }
+            })?;
         Ok((profile.with_certificates(&enrolled.certificates.unwrap_or_default()), staged))
+    }
+
+    /// Writes a new key to `staged`, unless an earlier or concurrent command has done so. Unlike a rename,
+    /// a hard link never replaces a file.
+    fn stage_key(&self, staged: &Path) -> Result<(), CliError> {
+        let own = staged.with_extension(format!("new-{:08x}", rand::random::<u32>()));
+        self.new_profile()?.save_as(&own)?;
+        let linked = fs::hard_link(&own, staged).or_else(|error| match error.kind() {
+            ErrorKind::AlreadyExists => Ok(()),
+            _ => Err(error),
+        });
+        // The key must be durable before the token is used up.
+        let synced = |()| fs::File::open(staged.parent().unwrap_or(staged))?.sync_all();
+        let stored = linked.and(fs::remove_file(&own)).and_then(synced);
+        stored.map_err(CliError::file(format!("could not write {}", staged.display())))
     }
 
     fn new_profile(&self) -> Result<Profile, CliError> {

@@ -12,6 +12,7 @@ use super::client_key::subject_of;
 use super::context::Context;
 use super::enrollment::{self, Token};
 use super::failure::CliError;
+use super::fetch::find_push;
 use super::{parse, text};
 
 const ADD_EXAMPLES: &str = "\
@@ -120,6 +121,9 @@ async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Res
     let endpoints = |own: Vec<String>| if via.is_empty() { own } else { via.clone() };
     let (profile, staged) = match read_token(&file)? {
         Some(mut token) => {
+            if !replace {
+                refuse_existing(client, &name).await?;
+            }
             token.endpoints = endpoints(token.endpoints);
             let (profile, staged) = token.redeem(context).await?;
             (profile, Some(staged))
@@ -135,30 +139,53 @@ async fn add(context: &Context, client: &Client, arguments: AddArguments) -> Res
 
     let heartbeat_ms = parse::milliseconds(heartbeat.unwrap_or(IDLE_HEARTBEAT_DEFAULT));
     let remote = Some(v1::Remote { heartbeat_ms, ..profile.to_remote(&name) });
-    let response =
-        client.call(v1::SetRemoteRequest { remote, replace, ..Default::default() }).await?;
-    // A leftover file is private, and commands ignore it.
-    let _removed = staged.map(std::fs::remove_file);
+    let request = v1::SetRemoteRequest { remote, replace, ..Default::default() };
+    let response = client.call(request).await?;
 
-    let mut shown = format!("added remote {name}");
+    let mut lines = vec![format!("added remote {name}")];
+    let mut failed = None;
     for mirror in &mirrors {
         let v1::Replication { source, scope, .. } = mirror;
-        start_push(client, &name, mirror).await.map_err(|failure| {
-            failure.hint(format!(
-                "the remote is added; run `ratoon mirror create {source} {name}:{scope}`"
-            ))
-        })?;
-        shown += &format!("\n{source} is pushed to {name}:{scope}");
+        match start_push(client, &name, mirror).await {
+            Ok(()) => lines.push(format!("{source} is pushed to {name}:{scope}")),
+            Err(failure) => {
+                lines.push(format!("{source} is NOT pushed: {}", failure.message));
+                failed = Some(failure);
+            }
+        }
+    }
+    if let Some(failure) = failed {
+        lines.iter().for_each(|line| context.output.note(line));
+        return Err(failure
+            .hint("remove the cause, and run the command again with --replace")
+            .into());
     }
     if push && mirrors.is_empty() {
         context.output.note(&format!("{name} has no mirror that this client pushes to"));
     }
-    context.output.response(&response, &shown)
+
+    // A leftover file is private, and commands ignore it.
+    let _removed = staged.map(std::fs::remove_file);
+    context.output.response(&response, &lines.join("\n"))
 }
 
 /// `None` leaves the file, and any failure to read it, to `Profile::read`.
 fn read_token(file: &Path) -> Result<Option<Token>, CliError> {
+    // That failure would print the name of the file.
+    if !matches!(Token::find(&file.to_string_lossy()), Ok(None)) {
+        let hint = "save it in a file, because other users can see the arguments of a command";
+        return Err(CliError::usage("FILE is an enrollment token, not a file", hint));
+    }
     std::fs::read_to_string(file).map_or(Ok(None), |text| Token::find(&text))
+}
+
+/// Keeps a token from being used up by a command that must fail.
+async fn refuse_existing(client: &Client, name: &Name) -> Result<(), Failure> {
+    if client.list_remotes().await?.iter().all(|remote| remote.name != name.as_str()) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::AlreadyExists, format!("there is a remote {name}"))
+        .hint("--replace changes its key, or completes an interrupted command"))
 }
 
 /// The mirrors of another cluster that only the client `far` may push to.
@@ -182,6 +209,12 @@ async fn start_push(
     };
     let source: Scope = mirror.source.parse()?;
     let target: Scope = mirror.scope.parse()?;
+    match find_push(client, remote.as_str(), &target).await {
+        Err(failure) if failure.code == Code::ReplicationNotFound => {}
+        // It keeps its rate limit, and stays paused.
+        found => return found.map(drop),
+    }
+
     unless_exists(client.create_namespace(&source.namespace).await.map(drop))?;
     if let Some(collection) = source.collection() {
         unless_exists(client.create_collection(&collection).await.map(drop))?;

@@ -79,13 +79,21 @@ def test_one_token_enrolls_one_site(lab):
     site.ok(f"mirror create centre:{COLLECTION} prod/prices")
     assert not list(site.directory.rglob("*.enrolling"))
 
+    assert "there is a remote" in site.run("remote add centre --push", token).stderr
+    assert "ratoon-enroll" not in site.run("remote add other", token.read_text().strip()).stderr
     assert "is used up" in clone.run("remote add centre --push", token).stderr
-    assert "centre" not in clone.ok("remote list")
+    assert "centre" not in clone.ok("remote list") and not list(clone.directory.rglob("*.enrolling"))
     site.ok("put till/sales 1001 tea")
     wait_for("the sale", lambda: centre.run("get lyon/sales 1001").returncode == 0)
 
     token.write_text(centre.ok("client renew lyon --token 1h --json"))
+    site.ok("mirror pause centre:lyon/sales")
+    # One push cannot start. The other keeps its pause, and the command can be repeated.
+    centre.ok("mirror create prod/prices lyon/prices --keep-deleted --pushed-by lyon")
+    assert "prod/prices is NOT pushed" in site.run("remote add centre --replace --push", token).stderr
     site.ok("remote add centre --replace", token)
+    assert "paused" in site.ok("mirror list")
+    site.ok("mirror resume centre:lyon/sales")
     relay = Relay(lab, centre.nodes[0].api)
     site.ok("remote set centre --via", relay.address)
     site.ok("put till/sales 1002 tea")
