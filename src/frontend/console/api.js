@@ -2,6 +2,7 @@
 // records. It changes nothing, except to revoke its own access token. `ratoon dev` serves the page
 // itself. It forwards these calls to a node, and also accepts steps that inject faults.
 
+import { learnNames } from "./format.js";
 import { TYPES } from "./schema.js";
 
 // Relative, so that the console also works behind a proxy with a prefix.
@@ -66,6 +67,7 @@ export async function getStatus() {
     const status = await call("Cluster/Status", {}, STATUS_TIMEOUT_MS);
     const { leader, conditions, nodes } = status;
     isLeaderMissing = leader === 0;
+    learnNames(nodes);
     return {
         ...status,
         health: ["critical", "warning"].find((worst) => conditions.some((it) => it.severity === worst)) ?? "ok",

@@ -12,6 +12,18 @@ const INDENT_LEVELS_MAX = 20;
 // Strings and empty containers are single tokens, so that no line breaks within them.
 const JSON_TOKENS = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g;
 
+/** By id. Names are remembered, so that a transfer can still name a node that was removed. */
+const nodeNames = new Map();
+
+export function learnNames(nodes) {
+    for (const { id, addresses } of nodes) nodeNames.set(id, addresses?.name);
+}
+
+/** Like `node 2 (lyon)`. Commands take the number, so it is always there. */
+export function node(id) {
+    return nodeNames.get(id) ? `node ${id} (${nodeNames.get(id)})` : `node ${id}`;
+}
+
 export function number(value) {
     if (value == null) return UNKNOWN;
     return value >= 100 ? WHOLE.format(value) : THREE_DIGITS.format(Math.round(value * 100) / 100);

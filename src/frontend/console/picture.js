@@ -5,6 +5,7 @@ import * as format from "./format.js";
 
 const SIZE = 440;
 const NODE_RADIUS = 34;
+const NAME_LETTERS_MAX = 18;
 // With more nodes, the labels would cover each other.
 const LABELLED_NODES_MAX = 5;
 const NOTABLE_LOSS = 0.01;
@@ -33,14 +34,14 @@ export function linksOf({ nodes }) {
 /** `devNodes` is null outside of `ratoon dev`. It knows of a fault before any node does. */
 export function clusterPicture(status, devNodes) {
     const { nodes, leader } = status;
-    const radius = nodes.length === 1 ? 0 : SIZE / 2 - NODE_RADIUS - 14;
+    const radius = nodes.length === 1 ? 0 : SIZE / 2 - NODE_RADIUS - 30;
     const places = new Map(nodes.map((node, index) => {
         const angle = (2 * Math.PI * index) / nodes.length;
         return [node.id, [radius * Math.sin(angle), -radius * Math.cos(angle)]];
     }));
     const heights = [...places.values()].map(([, y]) => y);
     const top = Math.min(...heights) - NODE_RADIUS - 14;
-    const height = Math.max(...heights) + NODE_RADIUS + 14 - top;
+    const height = Math.max(...heights) + NODE_RADIUS + 30 - top;
     const devNode = (id) => devNodes?.find((node) => node.id === id);
     const links = linksOf(status).map((link) =>
         ({ ...link, isDown: link.isDown || Boolean(devNode(link.ends[0])?.cut_from.includes(link.ends[1])) }));
@@ -51,7 +52,7 @@ export function clusterPicture(status, devNodes) {
             const { isDown } = links.find(({ ends }) => ends.includes(sender) && ends.includes(transfer.receiver));
             return flow([sender, transfer.receiver], places, isDown || Boolean(transfer.stall_reason));
         }));
-    const label = `${format.count(nodes.length, "node")}; ${leader ? `node ${leader} leads` : "no leader"}`;
+    const label = `${format.count(nodes.length, "node")}; ${leader ? `${format.node(leader)} leads` : "no leader"}`;
     return h("svg.cluster", { viewBox: `${-SIZE / 2} ${top} ${SIZE} ${height}`, role: "img", "aria-label": label },
         h("g", links.map((link) => line(link, places))),
         h("g", flows),
@@ -118,5 +119,6 @@ function circle(node, [x, y], transfer, devNode) {
         h("circle", { r: NODE_RADIUS }),
         transfer && h("circle.progress", { r: NODE_RADIUS + 4, pathLength: 1, "stroke-dasharray": `${share} 1` }),
         h("text.id", { y: -8 }, node.id),
-        h("text", { y: 12 }, state));
+        h("text", { y: 12 }, state),
+        h("text.name", { y: (y < 0 ? -1 : 1) * (NODE_RADIUS + 18) }, node.addresses?.name.slice(0, NAME_LETTERS_MAX)));
 }

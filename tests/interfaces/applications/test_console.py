@@ -133,15 +133,18 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
         (tmp_path / "token").write_text(command(cluster, "node", "add", "--learner")["token"])
         start = [PROGRAM, "start", f"--data={tmp_path}/node", f"--join-file={tmp_path}/token"]
         # With one stream, whole chunks arrive one after the other, so the node has some to keep when it is killed.
-        start += ["--set=snapshot.streams=1", *listen_flags()]
+        start += ["--set=snapshot.streams=1", "--set=advertise.name=lyon", *listen_flags()]
 
         sign_in(page, admin)
         follow(page, "Transfers")
         expect(page.get_by_text("No transfer is in progress")).to_be_visible()
-        transfer = page.get_by_role("article").filter(has_text="node 1 → node 2")
+        transfer = page.get_by_role("article").filter(has_text=re.compile(r"node 1 \(.+\) → node 2 \(lyon\)"))
         # At these rates, the transfer would take half a minute and more, so even a slow browser sees it.
         with process([*start, "--bulk-rate=512KiB"]):
             expect(transfer).to_contain_text(re.compile(r"· [2-9](\.\d+)?\sMiB of"))
+            follow(page, "Health")
+            expect(transfer.get_by_role("progressbar")).to_be_visible()
+            follow(page, "Transfers")
             expect(fact(transfer, "Resumes")).to_be_hidden()
             transfer.get_by_text("Details").click()
             expect(fact(transfer, "Resumes")).to_be_visible()
@@ -153,7 +156,7 @@ def test_a_join_is_followed_through_a_cut_to_its_end(page, tmp_path):
             expect(fact(transfer, "Kept at the last resume")).to_contain_text("MiB")
             expect(transfer.locator("canvas")).to_be_visible()
             command(cluster, "cluster", "transfer", "limit", "none")
-            expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 → node 2.*installed")])
+            expect(rows(page, "Finished transfers")).to_contain_text([re.compile("node 1 .* → node 2.*installed")])
             expect(transfer).to_have_count(0)
 
 
@@ -192,7 +195,7 @@ def test_under_dev_a_node_is_added_cut_and_healed_by_buttons(page, user):
 def test_the_console_of_a_node_has_the_picture_and_the_events_but_no_faults(page, admin):
     sign_in(page, admin)
     follow(page, "Cluster")
-    expect(page.get_by_role("img", name="1 node; node 1 leads")).to_be_visible()
+    expect(page.get_by_role("img", name=re.compile(r"1 node; node 1 \(.+\) leads"))).to_be_visible()
     expect(rows(page, "Recent events").first).to_be_visible()
     expect(page.locator("main button")).to_have_count(0)
 

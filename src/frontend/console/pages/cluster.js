@@ -31,7 +31,7 @@ export async function clusterPage({ status, failure, refresh }) {
 function legend({ transfers }) {
     const running = transfers.filter((transfer) => transfer.finished_unix_ms === 0);
     const progress = ({ receiver, done_bytes, total_bytes, bytes_per_second, stall_reason }) => h("p", dotted([
-        `node ${receiver} has ${format.percent(done_bytes / Math.max(total_bytes, 1))} of ${format.size(total_bytes)}`,
+        `${format.node(receiver)} has ${format.percent(done_bytes / Math.max(total_bytes, 1))} of ${format.size(total_bytes)}`,
         stall_reason ? "stalled" : format.rate(bytes_per_second),
     ]));
     return h("div.detail",
@@ -45,7 +45,7 @@ function linkTable(status) {
     if (links.length === 0) return empty("There is only one node, and so no link.");
     const measured = (cell) => (link) => (link.isDown ? format.UNKNOWN : cell(link));
     return h("div.links", table("Links", links, [
-        ["Link", ({ ends, isDown }) => [h("b", `${ends[0]} – ${ends[1]}`), isDown && [" ", badge("critical", "down")]]],
+        ["Link", ({ ends, isDown }) => [h("b", ends.map(format.node).join(" – ")), isDown && [" ", badge("critical", "down")]]],
         ["Traffic", measured((link) => format.rate(link.bytesPerSecond)), "number"],
         ["Loss", measured((link) => format.percent(link.loss)), "number"],
         ["Round trip", measured((link) => format.duration(link.roundTripMs)), "number"],

@@ -3,6 +3,7 @@
 
 import { badge, bar, detail, dotted, empty, facts, h, heading, prose, section, table, toDo } from "../dom.js";
 import * as format from "../format.js";
+import { transferSummaries } from "./transfers.js";
 
 const VERDICTS = {
     ok: "The cluster is healthy",
@@ -13,10 +14,12 @@ const VERDICTS = {
 const JOB_TONES = { working: "notice", failing: "warning" };
 
 export function healthPage({ status, isOutdated }) {
+    const transfers = transferSummaries();
     return [
         heading("Health", ["Cluster ", h("code", status.cluster_id)]),
         verdict(status, isOutdated ? "unknown" : status.health),
         h("ul.conditions", { "aria-label": "Conditions" }, status.conditions.map(condition)),
+        transfers.length > 0 && section("Nodes that are joining or catching up", transfers),
         section("Nodes", nodeTable(status)),
         section("Channels: round trip and packet loss", channelTable(status.nodes)),
         section("Background work", maintenance(status), jobTable(status.nodes)),
@@ -27,7 +30,7 @@ function verdict({ nodes, leader, conditions }, health) {
     const answering = nodes.filter((node) => node.reachable).length;
     const summary = [
         `${answering} of ${format.count(nodes.length, "node")} ${answering === 1 ? "answers" : "answer"}`,
-        leader === 0 ? "no leader is known" : `node ${leader} leads`,
+        leader === 0 ? "no leader is known" : `${format.node(leader)} leads`,
         conditions.length === 0 ? "no conditions" : format.count(conditions.length, "condition"),
     ];
     return h("div.note.verdict", { "data-tone": health, "data-key": "verdict" },
@@ -84,8 +87,8 @@ function channelTable(nodes) {
     if (reporting.length === 0) return empty("There are no channels to other nodes.");
     const cell = (peer) => (node) => node.channels.filter((it) => it.peer === peer.id).map(channel);
     return table("Channels", reporting, [
-        ["Channel", (node) => h("b", `from node ${node.id}`)],
-        ...nodes.map((peer) => [`to node ${peer.id}`, cell(peer)]),
+        ["Channel", (node) => h("b", `from ${format.node(node.id)}`)],
+        ...nodes.map((peer) => [`to ${format.node(peer.id)}`, cell(peer)]),
     ]);
 }
 
@@ -116,7 +119,7 @@ function jobTable(nodes) {
     return h("details",
         h("summary", `${format.count(jobs.length, "job")}, `, failures),
         table("Jobs", [...failing, ...others], [
-            ["Job", (job) => [h("b", job.name), ` on node ${job.node}`, detail(job.subject)]],
+            ["Job", (job) => [h("b", job.name), ` on ${format.node(job.node)}`, detail(job.subject)]],
             ["State", (job) => (job.state in JOB_TONES ? badge(JOB_TONES[job.state], job.state) : job.state)],
             ["For", (job) => format.duration(job.state_ms), "number"],
             ["Last failure", (job) => prose(job.failure?.message ?? ""), "text"],

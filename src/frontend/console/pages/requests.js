@@ -19,7 +19,7 @@ export function requestsPage({ status, statusUnixMs }) {
     const draw = ({ title, unit, value }) => {
         const point = (sample) => [(statusUnixMs - sample.age_ms) / 1000, value(sample)];
         // A node without samples keeps its line, so that the others keep their colours.
-        const lines = nodes.map((node) => ({ label: `node ${node.id}`, points: node.requests.map(point) }));
+        const lines = nodes.map((node) => ({ label: format.node(node.id), points: node.requests.map(point) }));
         return h("div.card", chart({ title, unit, lines }));
     };
     const subtitle = "All protocols, over five minutes. A missing record or grant does not count as a failure. " +
@@ -40,7 +40,7 @@ function clientTable(nodes) {
     if (loads.length === 0) return empty("No client has sent requests in the last half minute.");
     return table("Busiest clients", loads, [
         ["Client", (load) => h("b", load.client)],
-        ["Node", (load) => `node ${load.node}`],
+        ["Node", (load) => format.node(load.node)],
         ["Requests per second", (load) => format.number(load.requests_per_second), "number"],
         ["In progress, on average", (load) => format.number(load.in_progress), "number"],
         ["Refused", ({ overloaded }) => (overloaded > 0 ? badge("warning", format.number(overloaded)) : 0), "number"],

@@ -23,7 +23,7 @@ export async function spacePage({ reload }) {
         staleNote(usage),
         section("Namespaces", namespaceTable(usage.namespaces)),
         usage.node
-            ? section(`Disk of node ${usage.node.node}`, disk(usage))
+            ? section(`Disk of ${format.node(usage.node.node)}`, disk(usage))
             : section("Disk of the node", empty("Your token may not read this. It needs the grant `operate`.")),
         section("Collections", collectionTable(usage)),
     ];

@@ -40,7 +40,7 @@ export function transfersPage({ status }) {
         section("In progress",
             [...running.values()].map(runningTransfer),
             unreported.map(({ receiver }) =>
-                note("warning", `Node ${receiver} does not answer`, "The others keep a snapshot or the log for it.")),
+                note("warning", `No answer from ${format.node(receiver)}`, "The others keep a snapshot or the log for it.")),
             running.size + unreported.length === 0 &&
                 empty("No transfer is in progress. `ratoon node add` lets a new node join.")),
         section("Finished", finishedTable(finished)),
@@ -52,26 +52,37 @@ function isSilent({ nodes }, id) {
 }
 
 function route({ method, source, sources, receiver }) {
-    if (method === "backup") return `backup → node ${receiver}`;
-    return `${sources.length > 1 ? `nodes ${sources.join(", ")}` : `node ${source}`} → node ${receiver}`;
+    const senders = (sources.length > 0 ? sources : [source]).map(format.node).join(", ");
+    return `${method === "backup" ? "backup" : senders} → ${format.node(receiver)}`;
 }
 
-function runningTransfer({ transfer, isReported, rates }) {
+/** The running transfers without their details, for the first page. */
+export function transferSummaries() {
+    return [...running.values()].map((entry) => transferCard(entry));
+}
+
+function transferCard({ transfer, isReported }, ...more) {
     const { receiver, done_bytes, total_bytes } = transfer;
     const share = total_bytes > 0 ? done_bytes / total_bytes : 0;
     const amount = `${format.size(done_bytes)} of ${format.size(total_bytes)}`;
-    const stall = isReported ? transfer.stall_reason : `node ${receiver} does not answer; this is its last report`;
+    const stall = isReported ? transfer.stall_reason : `${format.node(receiver)} does not answer; this is its last report`;
     return h("article.card.transfer", { "data-key": receiver },
         h("div.controls",
             h("h3", route(transfer)),
             stall ? badge("warning", "stalled") : badge("notice", format.words(transfer.state)),
             h("span.end", h("b", format.percent(share)), ` · ${amount}`)),
-        h("progress", { value: share, "aria-label": `Progress of node ${receiver}` }),
+        h("progress", { value: share, "aria-label": `Progress of ${format.node(receiver)}` }),
         stall && note("warning", "No progress", stall),
         facts([
             ["Rate", format.rate(isReported ? transfer.bytes_per_second : null)],
             ["Time left", format.duration(stall || transfer.eta_ms === 0 ? null : transfer.eta_ms)],
         ]),
+        more);
+}
+
+function runningTransfer(entry) {
+    const { transfer, rates } = entry;
+    return transferCard(entry,
         h("details",
             h("summary", "Details"),
             facts([
