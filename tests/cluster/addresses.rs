@@ -293,6 +293,11 @@ fn nodes_find_their_addresses_on_an_ipv6_network() {
 }
 
 #[test]
+fn the_commands_of_the_guide_start_a_production_cluster() {
+    run_on_lan("production", "4");
+}
+
+#[test]
 fn nodes_that_start_before_their_network_publish_no_other_address() {
     run_on_lan("late-network", "4");
 }

@@ -29,14 +29,16 @@ on() {
   nsenter --target "${machine[$number]}" --net -- "$@"
 }
 
+# connect [NUMBER...]: creates these machines beside the first, by default 2 and 3.
 connect() {
   local number
+  [ $# -gt 0 ] || set -- 2 3
   machine[1]=$$
   ip link set lo up
   ip link add lan type bridge
   ip address add "$(address 1)" dev lan "${options[@]}"
   ip link set lan up
-  for number in 2 3; do
+  for number; do
     unshare --net sleep infinity &
     machine[$number]=$!
     until [ "$(readlink "/proc/${machine[$number]}/ns/net")" != "$(readlink /proc/self/ns/net)" ]; do sleep 0.1; done
