@@ -106,7 +106,7 @@ fn for_receiver(error: RequestError) -> Failure {
         RequestError::NotReached { .. } => {
             let message = format!("the source has not reached the requested index: {error}");
             Failure::new(Code::Diverged, message)
-                .hint("if it was restored from an old disk, the target has newer data")
+                .hint("if it was restored from an old disk, or a copy of its disk also runs, the target has other data")
         }
         RequestError::State(error) => {
             Failure::new(Code::Unavailable, format!("a node cannot read its state: {error}"))

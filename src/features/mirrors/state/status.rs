@@ -327,6 +327,7 @@ fn describe(
     let published = replication.published.unwrap_or_default();
     // While the source writes nothing, the lag does not grow between its heartbeats.
     let is_idle = replication.failure.is_none()
+        && !replication.is_paused
         && published.is_recent(now, contact)
         && published.source_index == replication.contact_index;
     let lag_ms = if is_idle { published.age_ms } else { milliseconds(published.age_at(now)) };

@@ -264,6 +264,7 @@ fn a_paused_mirror_is_silent_and_continues_where_it_stopped() {
     {
         caller.run(change(remote, ReplicationAction::Pause)).unwrap();
         caller.machine.pass(1_000);
+        assert!(!remote.is_empty() || mirror.replication().lag_ms >= Some(1_000));
         source.edit("c=3");
         caller.machine.pass(120_000);
         assert_eq!(mirror.shown(), "a=1 b=2");
