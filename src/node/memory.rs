@@ -12,7 +12,10 @@ const FULL_BYTES: usize = GIB;
 /// a slow disk, the memtables of the state and the log take up to six times their size, and must
 /// fit into half of the rest.
 const FIXED_BYTES: usize = 256 * MIB;
-const MEMTABLE_BYTES_MIN: usize = 4 * MIB;
+/// The binary and the threads of an idle node. Only a budget below `FIXED_BYTES` leaves no room for them
+/// by itself, so they are subtracted from it.
+const IDLE_BYTES: usize = 64 * MIB;
+const MEMTABLE_BYTES_MIN: usize = 2 * MIB;
 /// The size limit for a memtable. Larger memtables would only make flushes and restarts take
 /// longer.
 const MEMTABLE_BYTES_MAX: usize = 512 * MIB;
@@ -55,7 +58,8 @@ pub struct MemoryPlan {
 impl MemoryPlan {
     /// The plan for a node that must stay below `bytes_max`.
     pub fn new(bytes_max: u64) -> MemoryPlan {
-        let total = bytes_max as usize;
+        let budget = bytes_max as usize;
+        let total = if budget < FIXED_BYTES { budget.saturating_sub(IDLE_BYTES) } else { budget };
         let buffer =
             |full_bytes: usize| full_bytes * (total.min(FULL_BYTES) / MIB) / (FULL_BYTES / MIB);
         let memtable_share = (total / 16).min(total.saturating_sub(FIXED_BYTES) / 12);

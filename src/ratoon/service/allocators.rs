@@ -28,9 +28,10 @@ pub(super) fn return_freed_memory() {
     mi_option_set(GENERIC_COLLECT, 100);
     mi_option_set(PAGE_FULL_RETAIN, 0);
     #[cfg(target_env = "gnu")]
-    // SAFETY: the call takes no pointer, and changes one number under the lock of the allocator.
+    // SAFETY: the calls take no pointer, and change one number under the lock of the allocator.
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, 256 * 1024);
+        libc::mallopt(libc::M_ARENA_MAX, 2);
     }
 }
 
