@@ -1,5 +1,6 @@
 """The descriptors of the API, compiled from `proto/`. The tests that walk over all methods take their list from here."""
 
+import functools
 import subprocess
 import sys
 import tempfile
@@ -24,6 +25,7 @@ METHODS = {method.name: method for file in _FILES for service in file.services_b
 """By name. No two services have the same one."""
 
 
+@functools.cache
 def message_type(full_name: str) -> type:
     return message_factory.GetMessageClass(POOL.FindMessageTypeByName(full_name))
 

@@ -181,8 +181,10 @@ class Forger(grpc.GenericRpcHandler):
         asked = message_type("ratoon.mirrors.v1.PageRequest").FromString(state.request)
         pages = message_type("ratoon.mirrors.v1.Pages").FromString(zstandard.decompress(write.piece.data, 1 << 24))
         page = message_type("ratoon.mirrors.v1.Page").FromString(pages.pages[0])
-        page.previous.CopyFrom(asked.cursor)
         page.ClearField("lineage")
+        page.ClearField("previous")
+        if asked.HasField("cursor"):
+            page.previous.MergeFromString(asked.cursor.SerializeToString())
 
         pages.pages[:] = [page.SerializeToString()]
         write.step, write.piece.data = state.step, zstandard.compress(pages.SerializeToString())

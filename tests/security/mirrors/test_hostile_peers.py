@@ -11,9 +11,9 @@ import time
 import pytest
 import ratoon
 from forger import Forger
-from nodes import LONG, Cluster, repeating, wait_for
+from nodes import Cluster, repeating, wait_for
 
-SECONDS = float(os.environ.get("FUZZ_SECONDS", 900 if LONG else 10))
+SECONDS = float(os.environ.get("FUZZ_SECONDS", 900))
 SEED = os.environ.get("FUZZ_SEED", "1")
 CHANGES_PER_ROUND = 100
 DELIVERED = {"first": b"tea", "receipt": bytes(range(256)) * 1000}
@@ -56,6 +56,7 @@ def show(cluster: Cluster, collection: str) -> None:
     assert "panic" not in node.log.read_text()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hostile", ["site", "hub"])
 def test_a_hostile_peer_harms_nothing_outside_its_mirror(lab, hostile):
     hub, site = lab.cluster(name="hub"), lab.cluster(name="site")
