@@ -265,11 +265,8 @@ pub fn set_slot(tx: &mut Transaction<'_>, set: &SetSlot) -> Result<Index, Reques
     Ok(if slot.needs_content { 0 } else { slot.index })
 }
 
-fn new_slot(
-    tx: &mut Transaction<'_>,
-    collection_id: CollectionId,
-    set: &SetSlot,
-) -> Result<Slot, RequestError> {
+/// Fails if the client has its limit of slots, even without the idle ones.
+fn make_room_for_slot(tx: &mut Transaction<'_>) -> Result<(), RequestError> {
     let now = tx.time();
     let mut own = Slots::load(tx)?.0;
     own.retain(|(_, slot)| slot.client == tx.client_name());
@@ -281,7 +278,18 @@ fn new_slot(
         let message = format!("the client has its limit of {SLOTS_OF_CLIENT_MAX} named watches");
         return Err(Failure::new(Code::LimitReached, message).into());
     }
+    Ok(())
+}
 
+fn new_slot(
+    tx: &mut Transaction<'_>,
+    collection_id: CollectionId,
+    set: &SetSlot,
+) -> Result<Slot, RequestError> {
+    // Nodes set one slot for each push, and the pushes have a limit of their own.
+    if tx.client.is_some() {
+        make_room_for_slot(tx)?;
+    }
     Ok(Slot {
         scope: String::new(),
         collection_id,
@@ -290,7 +298,7 @@ fn new_slot(
         bytes_max: SLOT_BYTES_DEFAULT,
         lost_to: 0,
         client: String::new(),
-        set_at: now,
+        set_at: tx.time(),
         lag_ms_max: 0,
         mirror: None,
         needs_content: set.with_content,

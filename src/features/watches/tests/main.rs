@@ -3,3 +3,4 @@
 
 mod cursors;
 mod feeds;
+mod slots;
