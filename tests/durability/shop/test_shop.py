@@ -1,6 +1,7 @@
 """The chaos scenario "shop": a site on a small box with a slow link, whose power fails again and again.
 
-It needs FUSE. Only the long form, which runs on a quiet machine, limits the time of a boot.
+It needs FUSE. Only the long form limits memory and the time of a boot, so run it with PROFILE=release: the code
+of an unoptimised build alone takes 90 MiB.
 """
 
 import contextlib
@@ -19,8 +20,6 @@ import ratoon
 from nodes import LONG, MIB, PROGRAM, Cluster, Lab, Relay, repeating, wait_for
 
 MEMORY_BYTES = 128 * MIB
-CODE_BYTES_MAX = 48 * MIB
-"""An optimised build maps less than this of its files. The other builds map twice as much, which is not counted."""
 LINK_BYTES_PER_SECOND = 64_000 // 8
 BOOT_SECONDS_MAX = 10
 INTERFACES = {"cli", "http", "python", "s3"}
@@ -70,8 +69,7 @@ class Box:
 
     def peak_bytes(self) -> int:
         status = Path(f"/proc/{self.node.pid}/status").read_text()
-        peak, files = (1024 * int(re.search(rf"{name}:\s+(\d+)", status)[1]) for name in ("VmHWM", "RssFile"))
-        return peak - max(0, files - CODE_BYTES_MAX)
+        return 1024 * int(re.search(r"VmHWM:\s+(\d+)", status)[1])
 
     def lose_power(self, seed: int) -> int:
         """Returns the number of lost blocks."""
@@ -135,5 +133,5 @@ def test_shop(lab):
         f"at most {max(peaks) / MIB:.0f} MiB resident, beside {videos} videos and {batches} batches of records",
     ]
     assert lost_blocks > 0 and batches > 0, "the scenario has proved nothing"
-    assert max(peaks) <= MEMORY_BYTES, lab.measurements
-    assert not LONG or (max(boot_seconds) <= BOOT_SECONDS_MAX and videos > 0), lab.measurements
+    if LONG:
+        assert videos > 0 and max(peaks) <= MEMORY_BYTES and max(boot_seconds) <= BOOT_SECONDS_MAX, lab.measurements
