@@ -76,7 +76,7 @@ def test_one_token_enrolls_one_site(lab):
     assert "heartbeat" in site.run("remote add centre --push --heartbeat 1h", token).stderr
     assert "not enrolled" not in centre.ok("client list")
     assert "till/sales is pushed to centre:lyon/sales" in site.ok("remote add centre --push", token)
-    site.ok(f"mirror create centre:{COLLECTION} prod/prices")
+    site.ok("mirror create centre:prod copy")
     assert not list(site.directory.rglob("*.enrolling"))
 
     assert "there is a remote" in site.run("remote add centre --push", token).stderr
@@ -89,8 +89,8 @@ def test_one_token_enrolls_one_site(lab):
     token.write_text(centre.ok("client renew lyon --token 1h --json"))
     site.ok("mirror pause centre:lyon/sales")
     # One push cannot start. The other keeps its pause, and the command can be repeated.
-    centre.ok("mirror create prod/prices lyon/prices --keep-deleted --pushed-by lyon")
-    assert "prod/prices is NOT pushed" in site.run("remote add centre --replace --push", token).stderr
+    centre.ok("mirror create copy/new lyon/new --keep-deleted --pushed-by lyon")
+    assert "copy/new is NOT pushed" in site.run("remote add centre --replace --push", token).stderr
     site.ok("remote add centre --replace", token)
     assert "paused" in site.ok("mirror list")
     site.ok("mirror resume centre:lyon/sales")

@@ -34,13 +34,13 @@ export function linksOf({ nodes }) {
 /** `devNodes` is null outside of `ratoon dev`. It knows of a fault before any node does. */
 export function clusterPicture(status, devNodes) {
     const { nodes, leader } = status;
-    const radius = nodes.length === 1 ? 0 : SIZE / 2 - NODE_RADIUS - 30;
+    const radius = nodes.length === 1 ? 0 : SIZE / 2 - NODE_RADIUS - 14;
     const places = new Map(nodes.map((node, index) => {
         const angle = (2 * Math.PI * index) / nodes.length;
         return [node.id, [radius * Math.sin(angle), -radius * Math.cos(angle)]];
     }));
     const heights = [...places.values()].map(([, y]) => y);
-    const top = Math.min(...heights) - NODE_RADIUS - 14;
+    const top = Math.min(...heights) - NODE_RADIUS - 30;
     const height = Math.max(...heights) + NODE_RADIUS + 30 - top;
     const devNode = (id) => devNodes?.find((node) => node.id === id);
     const links = linksOf(status).map((link) =>
@@ -120,5 +120,5 @@ function circle(node, [x, y], transfer, devNode) {
         transfer && h("circle.progress", { r: NODE_RADIUS + 4, pathLength: 1, "stroke-dasharray": `${share} 1` }),
         h("text.id", { y: -8 }, node.id),
         h("text", { y: 12 }, state),
-        h("text.name", { y: (y < 0 ? -1 : 1) * (NODE_RADIUS + 18) }, node.addresses?.name.slice(0, NAME_LETTERS_MAX)));
+        h("text.name", { y: (y < -1 ? -1 : 1) * (NODE_RADIUS + 18) }, node.addresses?.name.slice(0, NAME_LETTERS_MAX)));
 }
