@@ -229,7 +229,7 @@ fn the_replication_of_a_push_is_charged_as_metadata() {
     };
     let mut replica = two_namespaces("lab", MIB as u64);
     push(&mut replica, "lab/old", edit).unwrap();
-    let refusal = names("lab/p", 50).find_map(|scope| push(&mut replica, &scope, edit).err());
+    let refusal = names("lab/p", 80).find_map(|scope| push(&mut replica, &scope, edit).err());
     assert_eq!(refusal.unwrap().code, Code::QuotaExceeded);
     replica
         .run(Command::change_replication(&"lab/old".parse().unwrap(), ReplicationAction::Drop))
