@@ -19,7 +19,6 @@ pub const COLUMNS: &[&str] = &[
     "CPU us/op, nodes",
     "CPU us/op, clients",
     "log syncs/op",
-    "disk bytes/op",
 ];
 
 const BASELINE: &str = "append and fdatasync, 1 writer";
@@ -31,6 +30,8 @@ pub struct Figures {
     baseline: Vec<Appends>,
     order: Vec<(Load, String)>,
     measured: BTreeMap<String, Vec<Measured>>,
+    /// For each store, what one node wrote to its disk per put, on average over all loads and runs.
+    disk_bytes_per_put: BTreeMap<String, u64>,
 }
 
 #[derive(Serialize)]
@@ -43,7 +44,6 @@ struct Row {
     nodes_cpu_microseconds_per_operation: Option<Spread>,
     clients_cpu_microseconds_per_operation: Option<Spread>,
     leader_log_syncs_per_operation: Option<Spread>,
-    disk_bytes_per_operation: Option<Spread>,
 }
 
 fn row_key(load: &Load, store: &str) -> String {
@@ -75,6 +75,19 @@ impl Figures {
         self.measured.entry(row_key(load, store)).or_default().push(measured);
     }
 
+    /// Divides what one node has written by all puts of its store. Returns a note with the result, if
+    /// there were puts.
+    pub fn add_disk_bytes(&mut self, store: &str, bytes: u64) -> Option<String> {
+        let loads = self.order.iter().filter(|(_, name)| name == store);
+        let runs = loads.flat_map(|(load, _)| &self.measured[&row_key(load, store)]);
+        let puts: u64 = runs.map(|measured| measured.puts).sum();
+        let per_put = bytes.checked_div(puts)?;
+        self.disk_bytes_per_put.insert(store.to_owned(), per_put);
+        Some(format!(
+            "{store}: each node wrote {per_put} bytes to its disk per put, in {puts} puts"
+        ))
+    }
+
     fn spread(
         &self,
         load: &Load,
@@ -95,7 +108,6 @@ impl Figures {
             nodes_cpu_microseconds_per_operation: spread(|m| m.servers_cpu_microseconds),
             clients_cpu_microseconds_per_operation: spread(|m| m.client_cpu_microseconds),
             leader_log_syncs_per_operation: spread(|measured| measured.syncs),
-            disk_bytes_per_operation: spread(|measured| measured.disk_bytes),
         }
     }
 
@@ -113,7 +125,6 @@ impl Figures {
             nodes_cpu_microseconds_per_operation: None,
             clients_cpu_microseconds_per_operation: None,
             leader_log_syncs_per_operation: None,
-            disk_bytes_per_operation: None,
         }];
         rows.extend(self.order.iter().map(|(load, store)| self.row(load, store)));
         rows
@@ -130,7 +141,6 @@ impl Figures {
                     row.nodes_cpu_microseconds_per_operation,
                     row.clients_cpu_microseconds_per_operation,
                     row.leader_log_syncs_per_operation,
-                    row.disk_bytes_per_operation,
                 ]
                 .map(shown),
             );
@@ -164,6 +174,9 @@ impl Figures {
     }
 
     pub fn document(&self, machine: &Machine, notes: &[String]) -> impl Serialize {
-        serde_json::json!({ "machine": machine, "rows": self.all(), "notes": notes })
+        serde_json::json!({
+            "machine": machine, "rows": self.all(), "disk_bytes_per_put": self.disk_bytes_per_put,
+            "notes": notes,
+        })
     }
 }

@@ -45,8 +45,8 @@ pub struct Measured {
     pub client_cpu_microseconds: f64,
     /// Syncs of the leader's log per operation.
     pub syncs: f64,
-    /// Bytes that all nodes wrote to disk per operation.
-    pub disk_bytes: f64,
+    /// All puts, including those of the warm-up.
+    pub puts: u64,
 }
 
 impl fmt::Display for Measured {
@@ -80,22 +80,18 @@ struct Counters {
     servers_cpu_seconds: f64,
     client_cpu_seconds: f64,
     syncs: f64,
-    disk_bytes: u64,
 }
 
 impl Counters {
     async fn read(store: &mut Store) -> Result<Self, Failed> {
         let mut servers_cpu_seconds = 0.0;
-        let mut disk_bytes = 0;
         for pid in store.pids() {
             servers_cpu_seconds += measure::cpu_seconds(pid)?;
-            disk_bytes += measure::written_bytes(pid)?;
         }
         Ok(Counters {
             syncs: store.syncs().await?,
             client_cpu_seconds: measure::cpu_seconds(std::process::id())?,
             servers_cpu_seconds,
-            disk_bytes,
             at: Instant::now(),
         })
     }
@@ -120,6 +116,7 @@ pub async fn measure(
         interval,
         began: Instant::now(),
         operations: AtomicU32::new(0),
+        puts: AtomicU32::new(0),
         is_over: AtomicBool::new(false),
     });
     let mut clients = JoinSet::new();
@@ -149,7 +146,7 @@ pub async fn measure(
         servers_cpu_microseconds: cpu(before.servers_cpu_seconds, after.servers_cpu_seconds),
         client_cpu_microseconds: cpu(before.client_cpu_seconds, after.client_cpu_seconds),
         syncs: (after.syncs - before.syncs) / operations,
-        disk_bytes: (after.disk_bytes - before.disk_bytes) as f64 / operations,
+        puts: plan.puts.load(Ordering::Relaxed).into(),
     })
 }
 
@@ -180,6 +177,7 @@ struct Plan {
     began: Instant,
     /// Those that clients have taken so far.
     operations: AtomicU32,
+    puts: AtomicU32,
     is_over: AtomicBool,
 }
 
@@ -210,6 +208,7 @@ impl Plan {
         match self.keys.draw(self.mix, random) {
             Operation::Empty => session.call_nothing().await,
             Operation::Put(number) => {
+                self.puts.fetch_add(1, Ordering::Relaxed);
                 session.put(key(number), value(random, self.value_bytes)).await
             }
             Operation::Get(number) => match session.get(key(number)).await? {

@@ -19,6 +19,7 @@ mod unary;
 mod watches;
 mod workload;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -40,7 +41,7 @@ const NODES: usize = 3;
 /// throughput.
 const CLIENTS_PER_CONNECTION: usize = 64;
 const CHURN_VALUE_BYTES: usize = 4096;
-const LOADS: &str = "put:64,get:64";
+const LOADS: &str = "put:64,put:64:all,get:64,get:64:all";
 const UNARY: &str = "ratoon";
 const MULTIPLEXED: &str = "ratoon, multiplexed";
 
@@ -58,9 +59,9 @@ struct Flags {
     /// Collect versions after this many seconds, so that garbage collection runs during the measurements.
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     history: u64,
-    /// Measure only the store with this name.
+    /// Measure only the store with this name; may be repeated.
     #[arg(long, value_name = "STORE")]
-    only: Option<String>,
+    only: Vec<String>,
     /// Duration of one measurement.
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
@@ -95,7 +96,7 @@ struct Flags {
 
 impl Flags {
     fn selects(&self, store: &str) -> bool {
-        self.only.as_ref().is_none_or(|only| store == only)
+        self.only.is_empty() || self.only.iter().any(|only| store == only)
     }
 }
 
@@ -181,12 +182,17 @@ async fn run(flags: Flags) -> Result<(), Failed> {
     if stores.is_empty() {
         return Err(no_store());
     }
+
+    let history = Duration::from_secs(flags.history);
+    let mut written_before = BTreeMap::new();
     for store in &mut stores {
         report::progress(format!("{}: writing {} keys", store.name(), flags.keys));
-        store.keep_history(Duration::from_secs(flags.history)).await?;
+        store.keep_history(history).await?;
         store.fill(flags.keys, flags.value_bytes).await?;
+        written_before.insert(store.name().to_owned(), store.settle(history).await?);
         store.pause()?;
     }
+
     let timing = Timing {
         warm_up: Duration::from_secs_f64(flags.warm_up),
         duration: Duration::from_secs_f64(flags.seconds),
@@ -210,6 +216,14 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         }
         // A measurement inherits the dirty pages of the one before, so each store goes first in turn.
         stores.rotate_left(1);
+    }
+
+    // One compaction writes as much as many seconds of puts, so only the total is meaningful.
+    for store in &stores {
+        store.resume().await?;
+        let written = store.settle(history).await? - written_before[store.name()];
+        store.pause()?;
+        notes.extend(figures.add_disk_bytes(store.name(), written));
     }
     notes.extend(figures.comparisons(UNARY, |other| other != MULTIPLEXED));
     notes.extend(figures.comparisons(MULTIPLEXED, |other| other.starts_with("etcd")));

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ratoon_client::{Client, ClientOptions, Failure, SettingsChange};
 use ratoon_harness::Node;
 use ratoon_harness::files::directory_bytes;
+use ratoon_harness::measure::written_bytes;
 use ratoon_model::types::CollectionName;
 use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,11 +17,16 @@ use tonic_health::pb::health_client::HealthClient;
 use super::etcd::{self, Etcd};
 use super::support::Failed;
 use super::support::cluster::{Cluster, collection, fill};
+use super::support::idle::wait_until_idle;
 use super::workload::{Mix, Targets};
 use super::{CLIENTS_PER_CONNECTION, http, unary};
 
 /// Nodes that were paused may elect another leader.
 const ELECTION: Duration = Duration::from_secs(3);
+/// With a longer history, no garbage is collected during a benchmark.
+const HISTORY_AWAITED_MAX: Duration = Duration::from_secs(10);
+/// At least the interval at which both stores collect garbage with a short history.
+const IDLE_WINDOW: Duration = Duration::from_secs(10);
 
 pub struct Store {
     name: String,
@@ -119,6 +125,16 @@ impl Store {
             }
             Kind::Etcd(etcd) => etcd.fill(keys as u64, value_bytes).await,
         }
+    }
+
+    /// Waits until garbage collection and compactions have ended. Returns the bytes that a node has
+    /// then written to its disk since its start, on average.
+    pub async fn settle(&self, history: Duration) -> Result<u64, Failed> {
+        let pids = self.pids();
+        tokio::time::sleep(history.min(HISTORY_AWAITED_MAX)).await;
+        wait_until_idle(&pids, IDLE_WINDOW).await?;
+        let written = pids.iter().copied().map(written_bytes).sum::<Result<u64, _>>()?;
+        Ok(written / pids.len() as u64)
     }
 
     /// Stops all nodes, with their background work, until `resume`.
