@@ -207,6 +207,11 @@ reference: prepare ## Generate the reference pages, and the outputs in the tour 
 bench: prepare ## Run a benchmark: BENCH=writes, join, bad_links, s3, clones, scale or library. Arguments: ARGS=--help.
 	cargo bench --locked $(if $(filter library,$(BENCH)),$(LIBRARY),--package ratoon) --bench $(or $(BENCH),writes) -- $(ARGS)
 
+bench-page: ## Measure everything for docs/benchmarks.md, and write that page. Takes two hours. Writes to the tree.
+	@.ci/prepare rsync
+	python3 -B benches/page/measure.py "$(TARGET)"
+	python3 -B benches/page/render.py
+
 bench-library: ## Measure what changed files cost with the snapshot library, beside rsync.
 	@.ci/prepare rsync
 	cargo bench --locked --package ratoon-snapshot --features testing-quic --bench library -- deltas $(ARGS)
