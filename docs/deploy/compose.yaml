@@ -3,7 +3,7 @@
 name: ratoon
 
 x-node: &node
-  image: ratoon:0.5.0-dev
+  image: ratoon:0.5.0
   command: [start]
   restart: unless-stopped
   stop_grace_period: 30s

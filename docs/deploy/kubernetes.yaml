@@ -114,7 +114,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: ratoon}
       containers:
         - name: ratoon
-          image: ratoon:0.5.0-dev
+          image: ratoon:0.5.0
           args: [start]
           env:
             - name: POD

@@ -17,7 +17,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: ratoon
-      image: ratoon:0.5.0-dev
+      image: ratoon:0.5.0
       args: [recover, --take-over]
       securityContext:
         allowPrivilegeEscalation: false
