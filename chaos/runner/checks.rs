@@ -63,6 +63,8 @@ pub struct NodeDigest {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DatasetCheck {
     pub written: u64,
+    /// The size of the values, which do not compress.
+    pub bytes: u64,
     /// Missing and changed records, or why the dataset could not be read.
     pub wrong: Vec<String>,
 }
@@ -150,7 +152,7 @@ pub fn check_all(observations: &Observations) -> Vec<Finding> {
         check_order(history),
         check_digests(&observations.digests),
         check_ended(transfers),
-        check_resent(transfers),
+        check_resent(transfers, observations.dataset.bytes),
         check_discarded(transfers),
         check_pins(observations),
         expect_empty("the logs report no defect", log_lines, &observations.log_lines),
@@ -400,7 +402,7 @@ fn chains(transfers: &[Transfer]) -> Vec<Vec<&Transfer>> {
 /// Checks the bytes that were sent again. After a fault, a source may send one chunk per stream
 /// again, and after a power loss also the bytes that were not synced. This is checked twice: with
 /// the payload that passed the proxies, and with the receiver's counters.
-fn check_resent(transfers: &[Transfer]) -> Finding {
+fn check_resent(transfers: &[Transfer], dataset_bytes: u64) -> Finding {
     let mut wrong = Vec::new();
     let mut passed = 0;
     let mut wanted = 0;
@@ -444,7 +446,11 @@ fn check_resent(transfers: &[Transfer]) -> Finding {
         if over > bound + total / WIRE_OVERHEAD_DIVISOR + WIRE_OVERHEAD_BYTES {
             wrong.push(figures());
         }
-        if payload + payload / WIRE_OVERHEAD_DIVISOR + WIRE_OVERHEAD_BYTES < received {
+        // The receiver counts chunks before compression, which can shrink all but the dataset.
+        let compressible: u64 =
+            chain.iter().map(|it| it.total_bytes.saturating_sub(dataset_bytes)).sum();
+        if payload + payload / WIRE_OVERHEAD_DIVISOR + WIRE_OVERHEAD_BYTES + compressible < received
+        {
             wrong.push(format!("{}, but the receiver counted {received}", figures()));
         }
     }

@@ -87,7 +87,7 @@ fn observations() -> Observations {
         pins: Some(Vec::new()),
         peaks: [(1, Peak { memory: 10, disk: 10 })].into(),
         bounds: Peak { memory: 20, disk: 20 },
-        dataset: DatasetCheck { written: 3, wrong: Vec::new() },
+        dataset: DatasetCheck { written: 3, bytes: 100 << 20, wrong: Vec::new() },
         minimum: Minimum { writes: 2, faults: 0, installed: 1, resumes_of_one: 1 },
     }
 }
@@ -294,6 +294,19 @@ fn resumes_without_a_fault_allow_few_resent_bytes() {
 #[test]
 fn a_receiver_that_counts_more_than_passed_the_proxies_is_found() {
     breaks(|observations| observations.transfers[0].payload_bytes = 50 << 20, &[RESENT]);
+}
+
+#[test]
+fn compression_may_save_only_what_is_not_the_dataset() {
+    for (payload_bytes, expected) in [(80 << 20, &[][..]), (70 << 20, &[RESENT])] {
+        breaks(
+            |observations| {
+                observations.dataset.bytes = 80 << 20;
+                observations.transfers[0].payload_bytes = payload_bytes;
+            },
+            expected,
+        );
+    }
 }
 
 #[test]

@@ -62,7 +62,9 @@ pub async fn write(cluster: &mut ChaosCluster, first: u64, bytes: u64) -> Result
 /// Reads all records and compares them with what was written.
 pub async fn read(cluster: &ChaosCluster, timeout: Duration) -> DatasetCheck {
     let mut missing = cluster.dataset.acknowledged.clone();
-    let mut dataset = DatasetCheck { written: missing.len() as u64, wrong: Vec::new() };
+    let written = missing.len() as u64;
+    let bytes = written * VALUE_BYTES as u64;
+    let mut dataset = DatasetCheck { written, bytes, wrong: Vec::new() };
     if missing.is_empty() {
         return dataset;
     }
