@@ -226,7 +226,8 @@ def test_schemathesis_finds_no_server_error_and_no_violation_of_the_document(tmp
         assert '"internal"' not in Path(cluster.nodes[0]["log"]).read_text()
 
 
-# Random names exist almost never. This sends most valid requests to a collection that does.
+# Random names exist almost never. This sends most valid requests to a collection that does. A read waits for its
+# `min_index` and then fails with 503, as it should, so a valid one is replaced with an index that exists.
 SCHEMATHESIS_HOOKS = """
 import re, schemathesis
 
@@ -236,5 +237,8 @@ def map_case(context, case):
     names = [str(parameters.get(name, "")) for name in ("namespace", "collection")]
     if all(re.fullmatch("[a-z0-9]{2,63}", name) for name in names):
         parameters.update(namespace="default", collection="demo")
+    index = str((case.query or {}).get("min_index"))
+    if re.fullmatch("[+]?[0-9]+", index) and 1 < int(index) < 2**64:
+        case.query["min_index"] = 1
     return case
 """
