@@ -47,7 +47,7 @@ def show(cluster: Cluster, collection: str) -> None:
     for command in [*SHOWING, f"collection describe {collection}", f"log {collection}"]:
         for flags in ("", "--json"):
             done = cluster.run(f"{command} {flags}")
-            is_gone = collection in command and "not" in done.stderr
+            is_gone = f"there is no collection {collection}" in done.stderr
             assert done.returncode == 0 or (done.returncode == 1 and is_gone), done
             assert "\x1b" not in done.stdout + done.stderr, done
 
