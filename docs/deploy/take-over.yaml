@@ -18,7 +18,7 @@ spec:
   containers:
     - name: ratoon
       image: ratoon:0.5.0
-      args: [recover, --take-over]
+      args: [cluster, recover, --take-over]
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
