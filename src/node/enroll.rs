@@ -102,7 +102,7 @@ impl Handle {
         })
         .await?;
         if !is_repeated {
-            slog::info!(shared.logger, "enrolled a node"; "node" => node.0, "from" => %caller);
+            slog::info!(shared.logger, "enrolled a node"; "peer" => node.0, "from" => %caller);
         }
         let chain = shared.identity.sponsor(node, &key)?;
         Ok(v1::JoinResponse {

@@ -425,9 +425,9 @@ impl Membership {
         let Some(node) = learners.find(is_fit) else { return };
         self.next_promotion_at = now + PROMOTION_INTERVAL;
         match self.propose(cx, MembershipChange::Promote(node), None, None) {
-            Ok(_) => slog::info!(cx.logger, "promoting a learner"; "node" => node.0),
+            Ok(_) => slog::info!(cx.logger, "promoting a learner"; "peer" => node.0),
             Err(failure) => {
-                slog::info!(cx.logger, "a learner is not promoted yet"; "node" => node.0,
+                slog::info!(cx.logger, "a learner is not promoted yet"; "peer" => node.0,
                     "error" => %failure);
             }
         }
