@@ -4,15 +4,10 @@
 //! unknown versions and trailing bytes. Its memory is limited: it refuses a length above the limit
 //! before it allocates.
 
-use bincode::error::DecodeError as Malformed;
-use bincode::{BorrowDecode, Encode, borrow_decode_from_slice, config};
+use bincode::{BorrowDecode, Encode, config};
+use ratoon_snapshot_proto::record::decode_bounded;
 
 use super::DecodeError;
-use crate::limits::{KIB, MIB, PULL_RECORD_BYTES_MAX};
-
-/// Memory limit of a decoded payload, as a multiple of its encoded bytes: an empty bitmap takes
-/// three bytes encoded and forty in memory.
-const MEMORY_FACTOR: usize = 16;
 
 pub fn encode<T: Encode>(version: u8, value: &T) -> Vec<u8> {
     // Most rows fit, so that their buffer need not grow.
@@ -44,31 +39,6 @@ pub fn decode<'a, T: BorrowDecode<'a, ()>>(
             }
             Ok(value)
         }
-    }
-}
-
-/// Returns the value at the beginning of `payload`, and the number of bytes it took.
-///
-/// bincode allocates any length up to its memory limit. With one limit for all payloads, a few
-/// corrupt bytes could cause a very large allocation. So a small payload gets a small limit. There
-/// are only four limits, because bincode needs them at compile time.
-pub(super) fn decode_bounded<'a, T: BorrowDecode<'a, ()>>(
-    payload: &'a [u8],
-) -> Result<(T, usize), Malformed> {
-    const SMALL: usize = 4 * KIB;
-    const MEDIUM: usize = 64 * KIB;
-    const LARGE: usize = MIB;
-    const LARGEST: usize = PULL_RECORD_BYTES_MAX;
-    let standard = config::standard();
-    let bytes = payload.len();
-    if bytes <= SMALL {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * SMALL }>())
-    } else if bytes <= MEDIUM {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * MEDIUM }>())
-    } else if bytes <= LARGE {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * LARGE }>())
-    } else {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * LARGEST }>())
     }
 }
 

@@ -217,24 +217,31 @@ pub(crate) fn unframe<T: for<'a> BorrowDecode<'a, ()>>(bytes: &[u8]) -> Result<T
     Ok(value)
 }
 
-/// Decodes a payload with a bound on allocations. bincode allocates any announced length up to its
-/// limit, which must be a constant. So a small payload gets a small limit.
-fn decode_bounded<'a, T: BorrowDecode<'a, ()>>(
+/// Returns the value at the beginning of `payload`, and the number of bytes it took.
+///
+/// bincode allocates any length up to its memory limit. With one limit for all payloads, a few
+/// corrupt bytes could cause a very large allocation. So a small payload gets a small limit. There
+/// are only four limits, because bincode needs them at compile time.
+pub fn decode_bounded<'a, T: BorrowDecode<'a, ()>>(
     payload: &'a [u8],
 ) -> Result<(T, usize), DecodeError> {
-    /// By how much decoding may expand a payload. An empty bitmap takes three bytes encoded and
-    /// forty in memory.
-    const GROWTH: usize = 16;
+    /// Memory limit of a decoded payload, as a multiple of its encoded bytes: an empty bitmap takes
+    /// three bytes encoded and forty in memory.
+    const MEMORY_FACTOR: usize = 16;
     const SMALL: usize = 4 * KIB;
-    const MEDIUM: usize = MIB / 4;
+    const MEDIUM: usize = 64 * KIB;
+    const LARGE: usize = MIB;
+    const LARGEST: usize = PULL_RECORD_BYTES_MAX;
     let standard = bincode::config::standard();
-    if payload.len() <= SMALL {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ GROWTH * SMALL }>())
-    } else if payload.len() <= MEDIUM {
-        borrow_decode_from_slice(payload, standard.with_limit::<{ GROWTH * MEDIUM }>())
+    let bytes = payload.len();
+    if bytes <= SMALL {
+        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * SMALL }>())
+    } else if bytes <= MEDIUM {
+        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * MEDIUM }>())
+    } else if bytes <= LARGE {
+        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * LARGE }>())
     } else {
-        const LIMIT: usize = GROWTH * PULL_RECORD_BYTES_MAX;
-        borrow_decode_from_slice(payload, standard.with_limit::<LIMIT>())
+        borrow_decode_from_slice(payload, standard.with_limit::<{ MEMORY_FACTOR * LARGEST }>())
     }
 }
 
