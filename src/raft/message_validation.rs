@@ -4,7 +4,7 @@
 //! sends, and a panic crashes the process.
 
 use protobuf::Message as _;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 use ratoon_model::limits::ENTRY_BYTES_MAX;
 use ratoon_model::types::{Index, NodeId, Term};
 
@@ -77,10 +77,21 @@ fn validate_append(message: &Message) -> Result<(), String> {
         if entry.compute_size() as usize > ENTRY_BYTES_MAX {
             return Err(format!("entry {} has {} bytes", entry.index, entry.compute_size()));
         }
+        if entry.get_entry_type() != EntryType::EntryNormal && !changes_one_node(entry) {
+            return Err(format!("entry {} is not a membership change of one node", entry.index));
+        }
         index = entry.index;
         term = entry.term;
     }
     Ok(())
+}
+
+/// Whether an entry is a membership change of the only kind that a leader proposes. Any other would halt
+/// this node once it is committed, and again after each restart.
+fn changes_one_node(entry: &Entry) -> bool {
+    entry.get_entry_type() == EntryType::EntryConfChangeV2
+        && ConfChangeV2::parse_from_bytes(&entry.data)
+            .is_ok_and(|change| change.changes.len() == 1 && change.enter_joint().is_none())
 }
 
 /// Rejects a log position after index 0 that has term 0. raft-rs reports term 0 for positions

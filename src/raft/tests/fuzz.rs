@@ -101,8 +101,19 @@ fn messages_of_peers() {
                 bounded(input, || validate(&message, NodeId(message.from), own).is_ok());
             }
         }
-        round_trips(input, decode, encode_message)
+        round_trips(input, |bytes| decode(bytes).map(KnownFields), |it| encode_message(&it.0))
     });
+}
+
+/// Compares messages by their text. protobuf's own comparison tells an emptied set of unknown fields from one
+/// that never existed.
+#[derive(Debug)]
+struct KnownFields(Message);
+
+impl PartialEq for KnownFields {
+    fn eq(&self, other: &Self) -> bool {
+        format!("{self:?}") == format!("{other:?}")
+    }
 }
 
 #[test]
