@@ -101,7 +101,10 @@ fn messages_of_peers() {
                 bounded(input, || validate(&message, NodeId(message.from), own).is_ok());
             }
         }
-        round_trips(input, |bytes| decode(bytes).map(KnownFields), |it| encode_message(&it.0))
+
+        let decode_known = |bytes: &[u8]| decode(bytes).map(KnownFields);
+        let encode_known = |KnownFields(message): &KnownFields| encode_message(message);
+        round_trips(input, decode_known, encode_known)
     });
 }
 
