@@ -101,9 +101,17 @@ fn pairs_of_clusters_show_only_what_their_source_had() {
 #[ignore = "slow: make test-all"]
 fn a_survivor_takes_over_while_the_old_nodes_return() {
     let total = passed("files,backups,take-over", 30);
-    let Figures { take_overs, nodes_replaced, lost_clones, restores, .. } = total;
-    assert!(take_overs > 25 && nodes_replaced > 30 && lost_clones > 0 && restores > 0, "{total:?}");
+    let Figures { take_overs, nodes_replaced, restores, .. } = total;
+    assert!(take_overs > 25 && nodes_replaced > 30 && restores > 0, "{total:?}");
     assert!(total.clients_moved > 2 * take_overs && total.rivalries > 0, "{total:?}");
+}
+
+/// About one seed in six has such writes. With files, it is only one in twenty.
+#[test]
+#[ignore = "slow: make test-all"]
+fn a_mirror_keeps_the_writes_that_a_takeover_of_its_source_has_lost() {
+    let total = passed("take-over", 50);
+    assert!(total.lost_clones > 1, "{total:?}");
 }
 
 #[test]
