@@ -14,6 +14,8 @@ pub enum Resource {
     UnwrittenBytes,
     /// Bytes of chunks that a source has read ahead of the network.
     BytesReadAhead,
+    /// Snapshots in the staging area.
+    StagedSnapshots,
     /// Bytes of staged snapshots.
     StagedBytes,
     /// Snapshots in the store.

@@ -78,7 +78,8 @@ impl Cluster {
                 read_ahead,
                 transfer.buffer_bytes_max + receivers * chunk_bytes,
             ),
-            // The current pull, and earlier pulls whose files may be reused.
+            // The current pull, and an earlier pull whose files may be reused.
+            usage(Resource::StagedSnapshots, machine.disk.staging.snapshots(), 2),
             usage(Resource::StagedBytes, machine.disk.staging.bytes(), 2 * self.snapshot_bytes_max),
             usage(Resource::StoredSnapshots, stored.len() as u64, stored_max as u64),
             usage(

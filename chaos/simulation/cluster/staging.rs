@@ -87,6 +87,10 @@ impl Staging {
         self.pulls.is_empty()
     }
 
+    pub fn snapshots(&self) -> u64 {
+        self.pulls.len() as u64
+    }
+
     /// Total size of staged files.
     pub fn bytes(&self) -> u64 {
         self.pulls.values().map(Pull::bytes).sum()
@@ -196,7 +200,7 @@ impl Cluster {
         let resent = &mut self.checks.resent;
         match operation {
             DiskOperation::Remove { snapshot } => resent.removed(node, |id| id == *snapshot),
-            DiskOperation::RemoveOthers { keep } => resent.removed(node, |id| Some(id) != *keep),
+            DiskOperation::RemoveOthers { keep } => resent.removed(node, |id| !keep.contains(&id)),
             DiskOperation::Persist { record, .. } if record.state == TransferState::Superseded => {
                 self.figures.pulls_switched += 1;
             }
@@ -295,7 +299,7 @@ impl Disk {
                 staging.pulls.remove(snapshot);
             }
             DiskOperation::RemoveOthers { keep } => {
-                staging.pulls.retain(|id, _| Some(id) == keep.as_ref());
+                staging.pulls.retain(|id, _| keep.contains(id));
             }
             DiskOperation::SaveStatus(status) => {
                 staging.last = Some(TransferStatus::clone(status));

@@ -145,7 +145,7 @@ impl Executor {
                 // Earlier pulls are kept until their parts are reused, unless they take the space
                 // that this pull needs.
                 if staging.check_space(encoded.len() as u64).is_err() {
-                    self.remove_others(Some(*snapshot))?;
+                    self.remove_others(&[*snapshot])?;
                 }
                 let (staged, record) = staging.begin(*snapshot, encoded, Arc::clone(manifest))?;
                 let bases = Bases::find(&self.snapshots, *snapshot, manifest.clone());
@@ -194,14 +194,14 @@ impl Executor {
                     None => staging.remove(*snapshot)?,
                 }
             }
-            DiskOperation::RemoveOthers { keep } => self.remove_others(*keep)?,
+            DiskOperation::RemoveOthers { keep } => self.remove_others(keep)?,
             DiskOperation::SaveStatus(status) => staging.save_status(status)?,
         }
         Ok(DiskResult::Done)
     }
 
-    fn remove_others(&self, keep: Option<SnapshotId>) -> Result<(), StoreError> {
-        self.open.lock().retain(|id, _| Some(*id) == keep);
+    fn remove_others(&self, keep: &[SnapshotId]) -> Result<(), StoreError> {
+        self.open.lock().retain(|id, _| keep.contains(id));
         self.snapshots.staging().remove_others(keep)
     }
 

@@ -155,7 +155,7 @@ impl Staging {
     fn find(&self, id: SnapshotId) -> Option<StagedSnapshot> {
         let directory = self.directory(id);
         let record = read_record(&directory).unwrap_or_else(|problem| {
-            // Without a record the source is unknown. The bytes are kept for the next offer.
+            // Without a record the source is unknown. The bytes are kept for its next offer.
             emit!(self.logger, Warn, "the record of a staged snapshot cannot be used",
                 "snapshot" => id, "problem" => problem);
             None
@@ -267,9 +267,9 @@ impl Staging {
         remove_staged(&self.directory(id))
     }
 
-    /// Removes all staged snapshots, except `keep` if given.
-    pub fn remove_others(&self, keep: Option<SnapshotId>) -> Result<(), StoreError> {
-        self.ids().into_iter().filter(|id| Some(*id) != keep).try_for_each(|id| self.remove(id))
+    /// Removes all staged snapshots, except those in `keep`.
+    pub fn remove_others(&self, keep: &[SnapshotId]) -> Result<(), StoreError> {
+        self.ids().into_iter().filter(|id| !keep.contains(id)).try_for_each(|id| self.remove(id))
     }
 
     /// The directory of a staged snapshot's files. They may be incomplete, and are not verified.

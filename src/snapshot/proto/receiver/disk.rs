@@ -248,7 +248,8 @@ impl Pull {
 
         // All that is of use in other staged snapshots is in this snapshot now.
         let snapshot = self.offer.reference.id;
-        let keep = Some(snapshot);
+        context.planned = Some(snapshot);
+        let keep = vec![snapshot];
         self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
         let bytes = self.tracker().wanted_bytes();
         self.disk.start(

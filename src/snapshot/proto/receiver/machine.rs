@@ -42,6 +42,9 @@ pub(super) struct Context {
     pub(super) on_hold: Option<OnHold>,
     /// The snapshot of the last trial that has failed.
     pub(super) outdone: Option<SnapshotId>,
+    /// The last snapshot whose planning has ended. It has all received data that is still of use:
+    /// a pull that ends sooner has only copied local blocks.
+    pub(super) planned: Option<SnapshotId>,
     last_id: u64,
 }
 
@@ -107,6 +110,7 @@ impl Receiver {
             alternative: None,
             on_hold: None,
             outdone: None,
+            planned: None,
             last_id: 0,
             options,
         };
@@ -166,7 +170,7 @@ impl Receiver {
         let is_due = |since: &mut Instant| *since + leftovers_kept_for <= now.instant;
         if self.leftovers_since.take_if(is_due).is_some() {
             let ticket = self.context.next_id();
-            let operation = DiskOperation::RemoveOthers { keep: None };
+            let operation = DiskOperation::RemoveOthers { keep: Vec::new() };
             self.context.outputs.push_back(Output::Disk { ticket, operation });
         }
     }
@@ -233,12 +237,14 @@ impl Receiver {
     /// nothing, but later pulls can reuse the staged parts.
     fn resume(&mut self, now: Now, staged: StagedSnapshot) {
         let record = &staged.record;
-        if self.active().is_some()
-            || record.reference.cluster != self.context.options.cluster
-            || record.state.is_final()
-        {
+        if self.active().is_some() || record.reference.cluster != self.context.options.cluster {
             return;
         }
+        self.context.planned = Some(record.reference.id);
+        if record.state.is_final() {
+            return;
+        }
+
         let reference = record.reference.clone();
         let index = record.index;
         let message_bytes = record.message_bytes;

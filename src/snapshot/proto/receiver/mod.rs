@@ -288,9 +288,9 @@ pub enum DiskOperation {
     Remove {
         snapshot: SnapshotId,
     },
-    /// Remove every staged snapshot except `keep`.
+    /// Remove every staged snapshot that is not in `keep`.
     RemoveOthers {
-        keep: Option<SnapshotId>,
+        keep: Vec<SnapshotId>,
     },
     /// Save the result of the last pull.
     SaveStatus(Box<TransferStatus>),

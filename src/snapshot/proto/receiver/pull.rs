@@ -189,6 +189,10 @@ impl Pull {
         self.enter(TransferState::Planning);
         self.manifest = Some(Arc::clone(&manifest));
         self.encoded = Some(encoded.clone());
+
+        // Otherwise, each pull that ends during its planning would leave another copy of the state.
+        let keep = context.planned.into_iter().chain([id]).collect();
+        self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
         let operation = DiskOperation::Open { snapshot: id, encoded, manifest };
         self.disk.start(context, Purpose::Open, operation);
         Ok(())
@@ -207,10 +211,12 @@ impl Pull {
         self.enter(state);
         self.progress.finished_at = now.unix;
         self.disk.forget_pending(context);
+
+        let snapshot = self.offer.reference.id;
         if remove {
-            let snapshot = self.offer.reference.id;
             self.disk.start(context, Purpose::Other, DiskOperation::Remove { snapshot });
-        } else if self.tracker.is_some() {
+        } else if self.tracker.is_some() && context.planned == Some(snapshot) {
+            // Only the planned snapshot has a record, so that a restart finds that one.
             self.persist(context, Purpose::Other);
         }
     }

@@ -3,7 +3,7 @@
 //! A script has inputs and the expected outputs. `UPDATE_GOLDENFILES=1` updates the outputs; review
 //! the difference before you commit it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::error::Error as StdError;
 use std::fmt::Write as _;
 
@@ -40,6 +40,7 @@ impl Script {
         let contents = vec![
             ("s1", Content::random(40, &[2 * CHUNK + 100, 600], 1)),
             ("s2", Content::random(50, &[CHUNK, 600], 2)),
+            ("s3", Content::random(60, &[600], 3)),
         ];
         Script {
             receiver: Receiver::new(
@@ -163,8 +164,10 @@ impl Script {
             DiskOperation::Remove { snapshot } => {
                 format!("disk: remove {}", self.by_id(*snapshot).0)
             }
-            DiskOperation::RemoveOthers { keep: Some(_) } => "disk: remove others".to_owned(),
-            DiskOperation::RemoveOthers { keep: None } => "disk: remove all".to_owned(),
+            DiskOperation::RemoveOthers { keep } => {
+                let names: BTreeSet<_> = keep.iter().map(|id| self.by_id(*id).0).collect();
+                format!("disk: keep only [{}]", Vec::from_iter(names).join(", "))
+            }
             DiskOperation::SaveStatus(status) => {
                 format!("disk: save the status {}", status.state.name())
             }
@@ -203,6 +206,7 @@ impl Script {
             let how = how.filter(|how| match *how {
                 "corrupt" => matches!(operation, DiskOperation::Verify { .. }),
                 "reused" => matches!(operation, DiskOperation::Inspect { .. }),
+                "opened" => matches!(operation, DiskOperation::Open { .. }),
                 _ => true,
             });
             let result = match how {
@@ -306,13 +310,18 @@ impl Runner for Script {
         let name = word.as_deref();
         let number = |key: Option<&str>| key.map(str::parse::<u64>).transpose();
         let output = match command.name.as_str() {
-            "offer" => {
+            "offer" | "demand" => {
                 let content = self.content(name.ok_or("no name")?)?;
                 let nodes: Result<Vec<u64>, _> =
                     args.take_key("from").unwrap_or("1").split(',').map(str::parse).collect();
                 let reference = content.reference(&nodes?);
                 let index = content.manifest.index;
-                self.send(offer(reference, index))
+                match offer(reference, index) {
+                    Input::Offer(offer) if command.name == "demand" => {
+                        self.send(Input::Demand(offer))
+                    }
+                    offer => self.send(offer),
+                }
             }
             "up" => self.send(Input::Connected { attempt: self.attempt }),
             "down" => {
@@ -416,6 +425,11 @@ fn script_disk() {
 #[test]
 fn script_offers() {
     run("offers");
+}
+
+#[test]
+fn script_leftovers() {
+    run("leftovers");
 }
 
 #[test]
@@ -537,6 +551,16 @@ fn a_durable_snapshot_is_reported_again_after_a_restart() {
     assert_eq!(text, "event: s1 at 40 is durable\n");
 }
 
+#[test]
+fn a_failed_pull_that_is_found_after_a_restart_is_kept_for_the_next() {
+    let mut script = Script::new();
+    let state = TransferState::Failed("its source is gone".to_owned());
+    let record = PullRecord { state, ..script.content("s2").expect("known").record() };
+    script.send(Input::Resume(Box::new(StagedSnapshot { record, manifest: None, durable: false })));
+    begin(&mut script);
+    assert_eq!(script.show_disk(&script.disk[0].1), "disk: keep only [s1, s2]");
+}
+
 fn offer(reference: SnapshotReference, index: Index) -> Input {
     Input::Offer(SnapshotOffer { reference, index, message_bytes: 300, embedded: None })
 }
@@ -576,7 +600,8 @@ fn a_low_rate_limit_does_not_time_out_the_source() {
 fn a_part_in_the_local_store_is_not_requested() {
     let mut script = Script::new();
     begin(&mut script);
-    let (ticket, _) = script.disk.pop_front().expect("the staging area is opened");
+    let (ticket, _) = script.disk.pop_back().expect("the staging area is opened");
+    script.disk.clear();
     script.send(Input::Disk { ticket, result: DiskResult::Opened { record: None } });
     let (ticket, _) = script.disk.pop_front().expect("the first part is inspected");
     let result = DiskResult::Inspected(Finding::Verified(Origin::Store));
