@@ -134,7 +134,10 @@ impl Executor {
         if error.is_disk_full() {
             return DiskResult::Full { reason };
         }
-        emit!(self.snapshots.logger(), Warn, "the staging area failed", "error" => reason);
+        // The queued inspections of a pull that has ended may find its snapshot removed.
+        if !matches!(error, StoreError::Unknown(_)) {
+            emit!(self.snapshots.logger(), Warn, "the staging area failed", "error" => reason);
+        }
         DiskResult::Failed { reason }
     }
 

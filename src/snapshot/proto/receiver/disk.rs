@@ -246,9 +246,13 @@ impl Pull {
             return Err(Stop::Outdone(Box::new(earlier)));
         }
 
-        // All that is of use in other staged snapshots is in this snapshot now.
+        // All that is of use in other staged snapshots is in this snapshot now. A restart must find
+        // it, even while the pull waits for disk space.
         let snapshot = self.offer.reference.id;
         context.planned = Some(snapshot);
+        if self.staged_bytes() > 0 {
+            self.persist(context, Purpose::Persist);
+        }
         let keep = vec![snapshot];
         self.disk.start(context, Purpose::Other, DiskOperation::RemoveOthers { keep });
         let bytes = self.tracker().wanted_bytes();
