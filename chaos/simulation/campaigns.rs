@@ -6,13 +6,23 @@ use ratoon_simulation::{Features, Figures, Options, run};
 
 /// Seeds per test. Each has its own sizes, rates, budgets and faults.
 const SEEDS: u64 = 400;
+/// The rarest path takes about 200 seeds, so `SEEDS` alone would often miss it by chance.
+const SEEDS_MAX: u64 = 2_000;
+
+/// The rare paths that no seed has taken.
+fn missed_paths(total: &Figures) -> Vec<&'static str> {
+    total.rare().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
+}
 
 #[test]
 #[ignore = "slow: make test-all"]
 fn clusters_survive_their_faults_and_recover_by_themselves() {
     let mut total = Figures::default();
     let mut violations = Vec::new();
-    for seed in 1..=SEEDS {
+    for seed in 1..=SEEDS_MAX {
+        if seed > SEEDS && missed_paths(&total).is_empty() {
+            break;
+        }
         let report =
             run(&Options { seed, features: Some(Features::RECORDS), ..Options::default() });
         total.add(&report.figures);
@@ -21,25 +31,27 @@ fn clusters_survive_their_faults_and_recover_by_themselves() {
         }
     }
     assert!(violations.is_empty(), "{} seeds failed:\n{}", violations.len(), violations.join("\n"));
+
     // A run in which nothing happened would pass, but prove nothing.
-    let missed: Vec<_> = total.rare().into_iter().filter(|(_, count)| *count == 0).collect();
-    assert_eq!(missed, [], "no seed reaches these rare paths");
+    let missed = missed_paths(&total);
+    assert!(missed.is_empty(), "no seed reaches these rare paths: {missed:?}");
+    let seeds = total.seeds;
     for (count, least) in [
-        (total.entries, 100 * SEEDS),
-        (total.elections, 3 * SEEDS),
-        (total.crashes, 5 * SEEDS),
-        (total.cuts, 10 * SEEDS),
-        (total.operations, 100 * SEEDS),
-        (total.experiments, 30 * SEEDS),
-        (total.membership_changes, 5 * SEEDS),
-        (total.compactions, 5 * SEEDS),
-        (total.cold_reads, SEEDS / 2),
-        (total.snapshots_built, 3 * SEEDS),
-        (total.snapshots_installed, SEEDS),
-        (total.pulls_resumed, SEEDS / 2),
-        (total.seeds_through_faults, SEEDS / 2),
-        (total.machines_replaced, SEEDS / 10),
-        (total.digests_compared, 10 * SEEDS),
+        (total.entries, 100 * seeds),
+        (total.elections, 3 * seeds),
+        (total.crashes, 5 * seeds),
+        (total.cuts, 10 * seeds),
+        (total.operations, 100 * seeds),
+        (total.experiments, 30 * seeds),
+        (total.membership_changes, 5 * seeds),
+        (total.compactions, 5 * seeds),
+        (total.cold_reads, seeds / 2),
+        (total.snapshots_built, 3 * seeds),
+        (total.snapshots_installed, seeds),
+        (total.pulls_resumed, seeds / 2),
+        (total.seeds_through_faults, seeds / 2),
+        (total.machines_replaced, seeds / 10),
+        (total.digests_compared, 10 * seeds),
     ] {
         assert!(count >= least, "too few events: {count}, expected at least {least}: {total:?}");
     }
