@@ -201,6 +201,15 @@ impl Replications {
             replication.state(),
             ReplicationState::Unspecified | ReplicationState::Copied | ReplicationState::Failed
         );
+
+        // Clones of lost writes pile up until the mirror asks for room.
+        let lost = format!("{NAMESPACE}.lost");
+        if replication.failure.as_ref().is_some_and(|failure| failure.hint.ends_with(&lost)) {
+            let drop =
+                v1::DropNamespaceRequest { name: lost, recursive: true, ..Default::default() };
+            return Some(drop.into());
+        }
+
         let action = match (replication.state(), self.random.below(10)) {
             _ if self.is_calm() && self.pushes[at].is_some() => return None,
             // The node that pushed has crashed. A push of another revision needs a new replication.
