@@ -6,7 +6,7 @@ use ratoon_simulation::{Features, Figures, Options, run};
 
 /// Seeds per test. Each has its own sizes, rates, budgets and faults.
 const SEEDS: u64 = 400;
-/// The rarest path takes about 200 seeds, so `SEEDS` alone would often miss it by chance.
+/// The rarest path takes hundreds of seeds, so `SEEDS` alone would often miss it by chance.
 const SEEDS_MAX: u64 = 2_000;
 
 /// The rare paths that no seed has taken.
