@@ -9,7 +9,8 @@ SHELL := /bin/bash
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 
 # The demo, tests and edits share the quick profile `dev`. PROFILE=release runs any target against the build that
-# people install, which packages and benchmarks always use. See docs/decisions/0001-two-profiles.md.
+# people install, which packages and benchmarks always use, and PROFILE=ci against that of .ci/run. See
+# docs/decisions/0001-two-profiles.md.
 PROFILE ?= dev
 ifneq ($(filter build package% deploy-test bench%,$(MAKECMDGOALS)),)
   override PROFILE := release
@@ -20,7 +21,7 @@ ARGS ?=
 SEEDS ?= 100
 SECONDS ?= 60
 
-DIRECTORY = $(if $(filter dev,$(PROFILE)),debug,release)
+DIRECTORY = $(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 BIN = $(TARGET)/$(DIRECTORY)
 FLAGS = --locked --profile $(PROFILE)
 BUILD = cargo build $(FLAGS)
@@ -31,9 +32,14 @@ DENY = "$$(.ci/tool cargo-deny 0.19.0)" --locked
 
 # The crates that test the others. `make test` does not compile their own tests.
 TESTERS := ratoon-chaos ratoon-runner ratoon-harness ratoon-history ratoon-fuzz ratoon-simulation
-# The simulation computes, so it is always optimised. An explicit RUSTFLAGS turns .cargo/workspace-hack off, and with
-# it all dependencies of the server.
-ALONE := RUSTFLAGS="$(RUSTFLAGS)"
+# The simulation computes, so it is always optimised. In CI, it shares its crates with the tests. Elsewhere, an explicit
+# RUSTFLAGS turns .cargo/workspace-hack off, and with it all dependencies of the server.
+ifeq ($(PROFILE),ci)
+  SIMULATION_PROFILE := ci
+else
+  SIMULATION_PROFILE := simulation
+  ALONE := RUSTFLAGS="$(RUSTFLAGS)"
+endif
 SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
 LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
@@ -47,7 +53,7 @@ help: ## List the targets.
 
 prepare: ## Install what a build needs. Then plain cargo and rust-analyzer work.
 	@.ci/prepare
-	@[ -n "$(ROCKSDB_LIB_DIR)" ] || src/storage/prepare-rocksdb $(DIRECTORY) >/dev/null
+	@[ -n "$(ROCKSDB_LIB_DIR)" ] || src/storage/prepare-rocksdb $(if $(filter release,$(PROFILE)),release,debug) >/dev/null
 
 # ---- Run and build
 
@@ -96,7 +102,7 @@ test-slow: prepare
 	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
 
 test-simulation: prepare
-	$(ALONE) $(NEXTEST) --cargo-profile simulation $(SLOW) $(SIMULATION) --lib --test campaigns --run-ignored only
+	$(ALONE) $(NEXTEST) --cargo-profile $(SIMULATION_PROFILE) $(SLOW) $(SIMULATION) --lib --test campaigns --run-ignored only
 
 library:
 	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-fail-fast -- --include-ignored --skip servers::
@@ -117,7 +123,7 @@ test-build: wheel faulty
 	cargo test $(FLAGS) --tests --no-run
 	$(BUILD) --bin ratoon-chaos
 	$(BUILD) $(LIBRARY) --example bucket
-	$(ALONE) cargo build --locked --profile simulation $(SIMULATION)
+	$(ALONE) cargo build --locked --profile $(SIMULATION_PROFILE) $(SIMULATION)
 
 pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
@@ -127,7 +133,7 @@ pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operatio
 	  python -m pytest -q $(if $(filter tests/%,$(ARGS)),,tests) $(ARGS)
 
 simulation: prepare ## Simulate SEEDS=100 worlds. Arguments: ARGS='--seed 7 --trace'.
-	$(ALONE) cargo run --locked --profile simulation $(SIMULATION) -- --seeds $(SEEDS) $(ARGS)
+	$(ALONE) cargo run --locked --profile $(SIMULATION_PROFILE) $(SIMULATION) -- --seeds $(SEEDS) $(ARGS)
 
 chaos: binary $(if $(filter failpoints upgrade,$(ARGS)),faulty) ## Run a chaos scenario on real nodes: ARGS='kills --duration 3m', or ARGS=--list.
 	$(BUILD) --bin ratoon-chaos
