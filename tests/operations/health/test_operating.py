@@ -6,7 +6,7 @@ import os
 import re
 import time
 
-from nodes import COLLECTION, DEADLINE_SECONDS, Cluster, wait_for
+from nodes import COLLECTION, Cluster, wait_for
 from places import begins, console_data, is_open_in_log
 
 MEASURED_SECONDS = 4
@@ -55,7 +55,8 @@ def test_an_entry_that_waits_long_for_its_commit_is_no_wrong_clock(lab):
     # The entry becomes older than the tolerated clock skew, and stays the last one.
     time.sleep(3)
     follower.faults.set(sync_ms=0)
-    cluster.ok(f"get {COLLECTION} key --timeout {DEADLINE_SECONDS}s")
+    # The fault also ends with a delay, and a read does not wait for a write that is not committed.
+    wait_for("the commit", lambda: cluster.ok(f"get {COLLECTION} key"))
     time.sleep(15)
     assert not any("clock_wrong" in node.log.read_text() for node in cluster.nodes)
 
