@@ -16,6 +16,8 @@ def test_a_site_that_boots_in_1970_serves_its_clients(lab):
     site.ok(f"put {COLLECTION} sale tea")
 
     site.nodes[0].faults.set(clock_seconds=0)
+    # The clock jumps with a short delay.
+    time.sleep(1)
     assert site.ok(f"get {COLLECTION} sale").strip() == "tea"
 
 
