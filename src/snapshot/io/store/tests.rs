@@ -624,17 +624,36 @@ fn a_write_fails_at_the_disk_reserve_and_succeeds_later() {
     pull.write(0, 600, &[1; 1_500]).unwrap();
 }
 
-/// Whether the first byte of a file can be read without waiting for the disk.
+/// Reads a file, and tells whether the page cache had all of it.
+///
+/// A read with `RWF_NOWAIT` cannot tell: it starts readahead, and succeeds if the disk is quick.
 #[cfg(target_os = "linux")]
-fn is_cached(path: &Path) -> bool {
-    let file = fs::File::open(path).unwrap();
-    let flags = rustix::io::ReadWriteFlags::NOWAIT;
-    rustix::io::preadv2(file, &mut [std::io::IoSliceMut::new(&mut [0])], 0, flags).is_ok()
+fn was_cached(path: &Path) -> bool {
+    let read_from_disk = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find(|line| line.starts_with("read_bytes:")).map(str::to_owned)
+    };
+    let before = read_from_disk();
+    fs::read(path).unwrap();
+    read_from_disk() == before
+}
+
+/// False on a file system in memory, and if the kernel does not count reads.
+#[cfg(target_os = "linux")]
+fn is_eviction_visible() -> bool {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, content(1, 5_000)).unwrap();
+    file.as_file().sync_all().unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    !was_cached(file.path())
 }
 
 #[cfg(target_os = "linux")]
 #[test]
 fn only_the_verified_parts_of_a_large_snapshot_leave_the_page_cache() {
+    if !is_eviction_visible() {
+        return eprintln!("skipped: this system does not tell what is cached");
+    }
     let files = [("000012.sst", content(1, 5_000)), ("000013.sst", content(2, 5_000))];
     for (cached_bytes_max, expected) in [(10_000, [true, true]), (9_999, [false, true])] {
         let mut staged = stage(&files);
@@ -644,12 +663,9 @@ fn only_the_verified_parts_of_a_large_snapshot_leave_the_page_cache() {
         for (part, (_, bytes)) in (0..).zip(&files) {
             staged.pull.write(part, 0, bytes).unwrap();
         }
-        if !is_cached(&staged.pull.path(0)) {
-            return eprintln!("skipped: this file system does not tell what is cached");
-        }
         staged.pull.check(0).unwrap();
         staged.pull.persist(&[0, 1], &staged.record()).unwrap();
-        assert_eq!([0, 1].map(|part| is_cached(&staged.pull.path(part))), expected);
+        assert_eq!([0, 1].map(|part| was_cached(&staged.pull.path(part))), expected);
     }
 }
 
