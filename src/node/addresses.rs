@@ -173,12 +173,17 @@ fn update_links(shared: &Shared) {
     }
 }
 
-/// Looks for nodes at the addresses given with `--peer` until a leader is known.
+/// Looks for nodes at the addresses given with `--peer`, whenever `AddressBook::must_seek` says so.
 pub(super) async fn seek(shared: Arc<Shared>) {
+    let must_seek = || {
+        let leader = shared.published.borrow().raft_status.leader;
+        shared.addresses.must_seek(leader, |node| shared.peers.is_connected(node))
+    };
     let mut is_reported = false;
-    while shared.published.borrow().raft_status.leader.is_none() {
+    loop {
         for address in &shared.options.peers {
-            if let Err(failure) = seek_at(&shared, address).await
+            if must_seek()
+                && let Err(failure) = seek_at(&shared, address).await
                 && !is_reported
             {
                 is_reported = true;

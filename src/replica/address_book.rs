@@ -127,6 +127,18 @@ impl AddressBook {
         all.map(|(node, known)| (node, known.raft)).collect()
     }
 
+    /// Whether this node should also look for others at the addresses given with `--peer`.
+    ///
+    /// A leader does not prove that all nodes were found. And a node that was found can be lost
+    /// again: an earlier move, which is applied only now, replaces its working address.
+    pub fn must_seek(
+        &self,
+        leader: Option<NodeId>,
+        mut is_connected: impl FnMut(NodeId) -> bool,
+    ) -> bool {
+        leader.is_none() || self.others().into_iter().any(|(node, _)| !is_connected(node))
+    }
+
     /// Takes the replicated list of nodes. Returns the nodes that were removed.
     pub fn set_nodes(&self, nodes: &[Node]) -> Vec<NodeId> {
         // A joining node has no list yet.

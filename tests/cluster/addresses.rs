@@ -10,22 +10,33 @@ use ratoon_model::types::ClusterId;
 use crate::security::bad_input::callers::{profile, runtime};
 use crate::support::{Cluster, link_program};
 
-/// Stops all nodes, and starts them at new addresses. Each also looks for the others where `known` is now.
-fn move_all(cluster: &mut Cluster, known: usize) {
-    let numbers = 1..=cluster.nodes.len();
-    numbers.clone().for_each(|number| cluster.kill(number));
-    numbers.clone().for_each(|number| cluster.change_raft_address(number));
-    let peer = cluster.node(known).addresses.raft.to_string();
-    for number in numbers {
-        cluster.node_mut(number).start_flags = vec!["--peer".to_owned(), peer.clone()];
-        cluster.launch(number);
+/// Stops all nodes, and gives them new addresses.
+fn stop_and_move_all(cluster: &mut Cluster) {
+    for number in 1..=cluster.nodes.len() {
+        cluster.kill(number);
+        cluster.change_raft_address(number);
     }
 }
 
-/// Waits until the replicated list contains the present address of every node.
-fn wait_until_listed(cluster: &mut Cluster) {
+/// Starts a node that also looks for the others where the nodes `known` are now.
+fn launch_with_peers(cluster: &mut Cluster, number: usize, known: &[usize]) {
+    let flag = |known: &usize| format!("--peer={}", cluster.node(*known).addresses.raft);
+    cluster.node_mut(number).start_flags = known.iter().map(flag).collect();
+    cluster.launch(number);
+}
+
+/// Restarts all nodes at new addresses, each with the address of `known`.
+fn move_all(cluster: &mut Cluster, known: usize) {
+    stop_and_move_all(cluster);
+    for number in 1..=cluster.nodes.len() {
+        launch_with_peers(cluster, number, &[known]);
+    }
+}
+
+/// Waits until the replicated list contains the present addresses of these nodes.
+fn wait_until_listed(cluster: &mut Cluster, numbers: &[usize]) {
     let expected: Vec<String> =
-        cluster.nodes.values().map(|node| node.addresses.raft.to_string()).collect();
+        numbers.iter().map(|number| cluster.node(*number).addresses.raft.to_string()).collect();
     cluster.wait_for("the cluster to list the new addresses", |cluster| {
         let listed = cluster.try_ok(&["node", "list"])?;
         let nodes = listed["nodes"].as_array()?;
@@ -43,11 +54,27 @@ fn nodes_that_all_moved_at_once_find_each_other() {
     // Twice: the second time, the nodes have to replace addresses that are themselves new.
     for known in [1, 3] {
         move_all(&mut cluster, known);
-        wait_until_listed(&mut cluster);
+        wait_until_listed(&mut cluster, &[1, 2, 3]);
     }
     cluster.wait_until_equal();
     let read = cluster.ok(&["get", "default/t", "key"]);
     assert!(read.to_string().contains("value"), "{read}");
+}
+
+#[test]
+fn nodes_with_a_leader_keep_looking_for_a_node_that_they_cannot_reach() {
+    let mut cluster = Cluster::of_three(&[]);
+    stop_and_move_all(&mut cluster);
+    for number in [1, 2] {
+        launch_with_peers(&mut cluster, number, &[1, 3]);
+    }
+    // Each publishes its address only while it knows a leader.
+    wait_until_listed(&mut cluster, &[1, 2]);
+
+    // It knows only the old addresses of the others, so they have to find it.
+    cluster.launch(3);
+    wait_until_listed(&mut cluster, &[3]);
+    cluster.wait_until_equal();
 }
 
 #[test]
@@ -92,7 +119,7 @@ fn voters_learn_of_each_other_from_a_node_that_cannot_lead() {
     cluster.wait_until_installed(learner);
     cluster.wait_until_equal();
     move_all(&mut cluster, learner);
-    wait_until_listed(&mut cluster);
+    wait_until_listed(&mut cluster, &[1, 2, 3]);
     cluster.wait_until_equal();
 }
 
@@ -106,7 +133,7 @@ fn a_quorum_that_moved_is_found_through_the_node_that_stayed() {
         cluster.change_raft_address(*number);
         cluster.launch(*number);
     }
-    wait_until_listed(&mut cluster);
+    wait_until_listed(&mut cluster, &[1, 2, 3]);
     cluster.wait_until_equal();
 }
 

@@ -411,11 +411,11 @@ impl Cluster {
     }
 
     /// Looks for the cluster. A node that moves is started with a host name that resolves to any
-    /// running node (`--peer`). While it knows no leader, it connects to this name, and exchanges
-    /// addresses with the node there.
+    /// running node (`--peer`). It connects to this name, and exchanges addresses with the node there.
     fn seek(&mut self, node: NodeId) {
-        let is_led = self.machine_mut(node).alive().core.status().leader.is_some();
-        if self.settings.moves == 0 || is_led {
+        let process = self.machine_mut(node).alive();
+        let (book, leader) = (process.book.clone(), process.core.status().leader);
+        if self.settings.moves == 0 || !book.must_seek(leader, |to| !self.is_down(node, to)) {
             return;
         }
         let mut others = self.members();
@@ -427,7 +427,7 @@ impl Cluster {
         if !self.network.is_connected(node, found) || self.refuses(found, node) {
             return;
         }
-        self.hear(node, found);
+        self.hear(found, node);
         let own = self.machine_mut(node).alive().known_with_candidate();
         let theirs = self.machine_mut(found).alive().known();
         self.learn(node, theirs);
