@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use ratoon_client::v1::{self, ReplicationState};
@@ -267,5 +267,22 @@ fn both_ends_of_a_slow_push_see_its_progress() {
         let (arrived, total) =
             route.far.replication(&(&route.name).into()).await.unwrap().copied_bytes();
         assert!((1..4 * MIB as u64).contains(&arrived) && total / MIB as u64 == 20);
+    });
+}
+
+/// A broken connection takes its unread pieces with it, so a node must read while it waits.
+#[test]
+fn a_node_receives_pieces_while_it_waits_for_the_cluster() {
+    let mut cluster = Cluster::of_three(&[]);
+    cluster.wait_until_equal();
+    [2, 3].into_iter().for_each(|number| cluster.kill(number));
+    let chunk = Chunk::new(random(100 * KIB, 1), false).unwrap();
+    let piece = pieces(chunk.reference.digest, chunk.bytes, 0).next();
+    let first = v1::PutChunksRequest { namespace: "default".to_owned(), piece, is_list: false };
+    runtime().block_on(async {
+        let unfinished = stream::iter([first]).chain(stream::pending());
+        let mut files = Api::new(&cluster, 1).files();
+        let mut receipts = files.put_chunks(unfinished).await.unwrap().into_inner();
+        while receipts.try_next().await.unwrap().unwrap().received_bytes < PIECE_BYTES as u64 {}
     });
 }

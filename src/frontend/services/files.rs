@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use prost::Message;
 use ratoon_core::features::backups;
 use ratoon_core::features::files::{
@@ -156,7 +156,13 @@ impl Services {
         first: PutChunksRequest,
         mut messages: Messages<PutChunksRequest>,
     ) -> Result<(), Failure> {
-        sink.handle.host().catch_up().await?;
+        // Reading does not wait for this: a broken connection takes its unread pieces with it.
+        let host = sink.handle.host();
+        let caught_up = spawn(async move { host.catch_up().await }).shared();
+        let store = async |chunks| {
+            caught_up.clone().await?;
+            sink.local().store(chunks).await
+        };
 
         let mut waiting = Vec::new();
         let mut due = Instant::now();
@@ -170,7 +176,7 @@ impl Services {
                     waiting.push(Chunk::received(digest, bytes, is_list)?);
                 }
                 if is_list && waiting.len() >= LISTS_PER_ENTRY_MAX {
-                    sink.local().store(std::mem::take(&mut waiting)).await?;
+                    store(std::mem::take(&mut waiting)).await?;
                 }
 
                 let mut reading = std::pin::pin!(next(&mut messages));
@@ -179,7 +185,7 @@ impl Services {
                         message = soon?;
                         continue;
                     }
-                    sink.local().store(std::mem::take(&mut waiting)).await?;
+                    store(std::mem::take(&mut waiting)).await?;
                 }
                 message = reading.await?;
             }
@@ -191,7 +197,7 @@ impl Services {
         if ended.is_err() {
             waiting.iter().for_each(|chunk| incoming.keep_unstored(chunk));
         }
-        sink.local().store(waiting).await.and(ended)
+        store(waiting).await.and(ended)
     }
 
     /// Streams a range of a file that the client has read from this namespace.
