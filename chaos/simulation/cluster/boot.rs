@@ -17,8 +17,7 @@ use ratoon_model::log::{HardState, LogStart, LogStore};
 use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
 use ratoon_model::types::{
-    Addresses, ClusterId, FIRST_LEVEL, Node, NodeId, NodeKey, Register, RegisteredClient, Term,
-    UnixTime,
+    Addresses, ClusterId, Node, NodeId, NodeKey, Register, RegisteredClient, Term, UnixTime,
 };
 use ratoon_raft::{Config, Core};
 use ratoon_snapshot_io::store::{Catalog, DigestCache, MemorySnapshotStore, PinPolicy};
@@ -57,7 +56,7 @@ impl Cluster {
             keyring: keys::first_keyring(),
             created_at: UnixTime::from_millis(EPOCH_MS),
             client: RegisteredClient::first([0; 32]),
-            feature_level: FIRST_LEVEL,
+            feature_level: self.releases.first_level(),
         }
     }
 

@@ -3,13 +3,14 @@
 //! early.
 //!
 //! Both releases are this build. The next release differs only in its version, and in that it
-//! supports `TEST_LEVEL`. A node of this release halts if the cluster gets that level.
+//! supports `TEST_LEVEL`. A node of this release halts if the cluster gets that level. A cluster
+//! that is upgraded begins at the level of the previous release, so that the older levels run too.
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use ratoon_history::random::Random;
-use ratoon_model::types::{FIRST_LEVEL, FeatureLevel, NodeId, Release};
+use ratoon_model::types::{FIRST_LEVEL, FeatureLevel, NEWEST_LEVEL, NodeId, Release};
 
 use super::{Cluster, Event};
 
@@ -51,6 +52,11 @@ impl Releases {
     pub fn begin_upgraded(&mut self, founder: NodeId) {
         self.upgraded.insert(founder);
         self.joiner = Release::NEXT;
+    }
+
+    /// The level at which the cluster is founded.
+    pub fn first_level(&self) -> FeatureLevel {
+        if self.step_ms > 0 { FIRST_LEVEL } else { NEWEST_LEVEL }
     }
 
     pub fn of(&self, node: NodeId) -> Release {
@@ -140,8 +146,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Handles a successful request to finalize. If no node has the new release, the request
-    /// succeeds and changes nothing.
+    /// Handles a successful request to finalize. If no node has the next release, the cluster gets
+    /// the highest level of this one.
     pub(super) fn note_finalized(&mut self, level: FeatureLevel) -> Result<()> {
         for node in self.members() {
             let is_supported = self.releases.of(node).levels.contains(level);
@@ -150,7 +156,7 @@ impl Cluster {
                 "level {level} is finalized, but node {node} does not support it"
             );
         }
-        self.figures.upgrades_finalized += u64::from(level > FIRST_LEVEL);
+        self.figures.upgrades_finalized += u64::from(level > NEWEST_LEVEL);
         Ok(())
     }
 

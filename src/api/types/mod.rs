@@ -45,7 +45,8 @@ pub use read::{
     ScanShow,
 };
 pub use release::{
-    FIRST_LEVEL, FeatureLevel, FeatureLevels, Release, TEST_LEVEL, from_earlier_release,
+    Capability, FIRST_LEVEL, FeatureLevel, FeatureLevels, NEWEST_LEVEL, Release, TEST_LEVEL,
+    from_earlier_release,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime};

@@ -14,9 +14,41 @@ pub type FeatureLevel = u32;
 /// The level of 0.5. Lower levels belong to earlier releases, with which nothing is compatible.
 pub const FIRST_LEVEL: FeatureLevel = 4;
 
-/// The level to which tests upgrade. No real release supports it, so keep it above all real levels.
-/// From this level on, every entry writes the row of the counters, even if they are unchanged.
-pub const TEST_LEVEL: FeatureLevel = 5;
+/// The level of 0.6.
+pub const NEWEST_LEVEL: FeatureLevel = 5;
+
+/// The level to which tests upgrade. No real release supports it.
+pub const TEST_LEVEL: FeatureLevel = NEWEST_LEVEL + 1;
+
+/// A behaviour that a cluster has only from some level on, because the nodes of earlier releases
+/// would apply it differently.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Capability {
+    /// The log records the writes to object stores, so that a copy of the cluster is recognised.
+    StoreHeads,
+    /// An access token records the token with which it was made.
+    TokenParents,
+    /// A grant that names a namespace ends with it.
+    GrantsEndWithNamespace,
+    /// A version records that an increment wrote it.
+    MarkedIncrements,
+    /// Every entry writes the row of the counters, even if they are unchanged. Only for tests.
+    CountersInEveryEntry,
+}
+
+impl Capability {
+    /// Whether a cluster at `level` has it. Nothing else selects a behaviour by the level.
+    pub fn is_in(self, level: FeatureLevel) -> bool {
+        let since = match self {
+            Capability::StoreHeads => 5,
+            Capability::TokenParents => 5,
+            Capability::GrantsEndWithNamespace => 5,
+            Capability::MarkedIncrements => 5,
+            Capability::CountersInEveryEntry => TEST_LEVEL,
+        };
+        level >= since
+    }
+}
 
 /// A version of the binary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,7 +75,7 @@ impl Release {
         version: env!("CARGO_PKG_VERSION"),
         levels: FeatureLevels {
             lowest: FIRST_LEVEL,
-            highest: if cfg!(feature = "faults") { TEST_LEVEL } else { FIRST_LEVEL },
+            highest: if cfg!(feature = "faults") { TEST_LEVEL } else { NEWEST_LEVEL },
         },
     };
 

@@ -15,8 +15,8 @@ use ratoon_model::codec::{DecodeError, decode_entry, decode_request};
 use ratoon_model::kv::{Batch, View};
 use ratoon_model::proto::internal::v1::{LoggedEntry, change_membership};
 use ratoon_model::types::{
-    Code, Command, Committed, ConfState, EncodedResponse, Failure, Index, Payload, Purged,
-    Register, TEST_LEVEL, Term,
+    Capability, Code, Command, Committed, ConfState, EncodedResponse, Failure, Index, Payload,
+    Purged, Register, Term,
 };
 
 use super::collections::disposal;
@@ -224,8 +224,7 @@ fn perform(tx: &mut Transaction<'_>, effect: Effect) -> Result<EncodedResponse, 
 
 /// Writes the rows that every entry changes.
 pub fn close(tx: &mut Transaction<'_>, counters_before: &stored::Counters) {
-    let has_test_level = tx.state.feature_level() >= TEST_LEVEL;
-    if tx.state.counters != *counters_before || has_test_level {
+    if tx.state.counters != *counters_before || tx.state.has(Capability::CountersInEveryEntry) {
         COUNTERS.put(&mut tx.rows, &(), &tx.state.counters);
     }
     put_time(&mut tx.rows, &tx.state.applied);

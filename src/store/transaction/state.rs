@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ratoon_model::proto::internal::v1::ChainMark;
 use ratoon_model::types::{
-    ClusterId, CommitTime, ConfState, FeatureLevel, Index, Node, NodeId, Pin, Register, Term,
+    Capability, ClusterId, CommitTime, ConfState, FeatureLevel, Index, Node, NodeId, Pin, Register,
+    Term,
 };
 
 use super::hooks::Features;
@@ -39,6 +40,10 @@ impl State {
 
     pub fn feature_level(&self) -> FeatureLevel {
         self.counters.feature_level
+    }
+
+    pub fn has(&self, capability: Capability) -> bool {
+        capability.is_in(self.feature_level())
     }
 
     pub fn mark(&self) -> ChainMark {
