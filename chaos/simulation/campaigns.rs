@@ -84,6 +84,7 @@ fn files_and_backups_survive_faults_of_nodes_and_stores() {
     assert!(total.namespace_merges > 60 && total.expired_clones > 0, "{total:?}");
     assert!(total.loads > 10 && total.compressed_packs > 0, "{total:?}");
     assert!(total.lost_packs > 0, "{total:?}");
+    assert!(total.old_copies > 0 && total.present_copies > 0, "{total:?}");
     assert!(total.pipelines > 0 && total.broken_pipelines > 0, "{total:?}");
 }
 

@@ -65,6 +65,8 @@ figures! {
     Usual lost_packs "packs lost by stores",
     Usual packs_refused "packs refused by full disks",
     Usual restores "restores",
+    Usual old_copies "old copies run",
+    Usual present_copies "copies of a running cluster stopped",
     Usual take_overs "take-overs",
     Usual rivalries "rival takeovers that have met",
     Usual nodes_replaced "old nodes stopped",

@@ -5,7 +5,7 @@ use clap::Subcommand;
 use super::context::Context;
 use super::failure::CliError;
 use super::node_commands::{NodeCommand, RecoverArguments};
-use super::{ca, clock, console, digest, scrub, snapshot, storage, transfer, upgrade};
+use super::{ca, clock, console, copies, digest, scrub, snapshot, storage, transfer, upgrade};
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
@@ -33,6 +33,13 @@ pub enum Verb {
     /// Confirm a large forward jump of the cluster's clock.
     #[command(subcommand)]
     Clock(clock::Verb),
+    /// Give up the copies of this cluster that the status shows.
+    #[command(
+        after_help = "A copy or an old state of a node's disk has been started, and has come to an \
+                      object store of this cluster. Nothing is deleted there until you run this. \
+                      Afterwards, files that only the copy has may be lost."
+    )]
+    DismissCopies,
     /// Recover a cluster from a surviving node after quorum loss.
     Recover(Box<RecoverArguments>),
 }
@@ -41,7 +48,7 @@ impl Verb {
     /// Whether the verb changes something, and its output only confirms the change.
     pub fn only_confirms(&self) -> bool {
         match self {
-            Verb::Ca(_) | Verb::Clock(_) | Verb::Recover(_) => true,
+            Verb::Ca(_) | Verb::Clock(_) | Verb::DismissCopies | Verb::Recover(_) => true,
             Verb::Console(_) | Verb::Storage | Verb::Digest | Verb::Scrub(_) | Verb::Corrupt => {
                 false
             }
@@ -64,6 +71,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
         Verb::Corrupt => storage::list_corrupt(context).await,
         Verb::Ca(verb) => ca::run(context, &verb).await,
         Verb::Clock(verb) => clock::run(context, &verb).await,
+        Verb::DismissCopies => copies::dismiss(context).await,
         Verb::Recover(arguments) => context.run(NodeCommand::Recover(*arguments)).await,
     }
 }

@@ -21,6 +21,7 @@ mod completions;
 pub mod console;
 mod content;
 pub mod context;
+mod copies;
 mod copy;
 mod delete;
 pub mod describe;

@@ -19,7 +19,7 @@ use ratoon_raft::ClientRequest;
 
 use super::peers::CallError;
 use super::shared::Shared;
-use super::{Handle, addresses, shared_directory, status};
+use super::{Handle, addresses, status, store_access};
 
 /// Timeout for a peer's status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -171,7 +171,7 @@ pub(super) async fn answer(
             answer.map(|answer| Some(peer_response::Body::Scrub(answer)))
         }
         Ok(Call::CancelTransfer) => shared.snapshots.cancel().map(|()| None),
-        Ok(Call::FindObject(call)) => shared_directory::answer(&call).await.map(|()| None),
+        Ok(Call::FindObject(call)) => store_access::answer(&call, shared.id()).await.map(|()| None),
         Ok(Call::Addresses(known)) => addresses::answer(shared, from, caller, known)
             .map(|known| Some(peer_response::Body::Addresses(known))),
         Err(failure) => {

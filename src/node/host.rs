@@ -29,6 +29,7 @@ use slog::Logger;
 
 use super::packs::NodePacks;
 use super::remote::ClientRemote;
+use super::store_access::SharedDirectory;
 use super::{Handle, NodeError, calls, runtimes, status};
 
 /// How long a node that has accepted a notice of a takeover keeps running, so that it can send its
@@ -202,7 +203,12 @@ impl Host for Handle {
                 if !stores.contains_key(url) {
                     stores.insert(url.clone(), Store::open(url)?.only_while_mounted().into());
                 }
-                stores[url].clone()
+                let store = stores[url].clone();
+                if url.starts_with("file://") {
+                    Arc::new(SharedDirectory { handle: self.clone(), url: url.clone(), store })
+                } else {
+                    store
+                }
             }
         })
     }

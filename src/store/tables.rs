@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use ratoon_model::kv::Family;
-use ratoon_model::proto::internal::v1::LogRow;
+use ratoon_model::proto::internal::v1::{Incarnation, LogRow};
 use ratoon_model::types::{
     ClusterTime, CollectionId, CollectionName, Index, LayerId, Name, NodeId, Risk, Scope,
 };
@@ -26,7 +26,7 @@ use super::table::{AnyTable, KeyRange, Table};
 #[rustfmt::skip]
 pub const ALL: &[&dyn AnyTable] = &[
     &APPLIED, &CONF_STATE, &CLUSTER, &COUNTERS, &TIMES,
-    &NODES, &REMOVED_NODES, &PRIORITIES, &PINS, &JOIN_TOKENS,
+    &NODES, &REMOVED_NODES, &PRIORITIES, &PINS, &JOIN_TOKENS, &INCARNATIONS, &DISMISSED_COPIES,
     &CLIENTS, &SESSIONS, &KEYED_ANSWERS, &USED_KEYS,
     &DATA_AUDIT, &ACCESS_AUDIT, &CLONE_AUDIT, &AUDIT_SHARES,
     &NAMESPACES, &COLLECTIONS, &DESCRIPTORS, &DROPPED, &INCOMING, &UPSTREAMS, &EVENTS,
@@ -53,6 +53,10 @@ pub const PRIORITIES: Table<NodeId, Priority> = Table::of_rows(0x2d, Deleted);
 pub const PINS: Table<NodeId, Pin> = Table::of_rows(0x22, Deleted);
 /// By the hash of their secret.
 pub const JOIN_TOKENS: Table<[u8; 32], Token> = Table::of_rows(0x23, Deleted);
+/// By the index at which they began, the newest first.
+pub const INCARNATIONS: Table<Reverse<Index>, Incarnation> = Table::of_messages(0x7a, Kept);
+/// The index of each dismissal, by the id of the copy's incarnation.
+pub const DISMISSED_COPIES: Table<u64, AtIndex> = Table::of_rows(0x7b, Deleted);
 
 // ---- Clients. A takeover loses a request together with its effect, so its retry may run again.
 

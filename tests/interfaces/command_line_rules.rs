@@ -27,7 +27,7 @@ pub const HARMLESS: &str = "
     dev check, dev chaos, init, start, status, du, completions
     get, scan, increment, clone, diff, log, lock, lock list, lock break
     cluster console, cluster digest, cluster scrub, cluster ca rotate, cluster clock confirm
-    cluster upgrade, cluster storage, cluster corrupt
+    cluster upgrade, cluster storage, cluster corrupt, cluster dismiss-copies
     cluster snapshot list, cluster snapshot create, cluster snapshot verify
     cluster transfer list, cluster transfer cancel, cluster transfer limit
     backup key, backup list, backup verify, backup forget, backup repair
@@ -47,7 +47,7 @@ pub const CALLING: &str = "
     status, du, profile renew, cluster console, cluster digest, cluster scrub
     cluster ca rotate, cluster clock confirm, cluster storage, cluster corrupt
     put a/b k v, patch a/b k {}, get a/b k, delete a/b k, scan a/b, watch a
-    increment a/b k, cluster upgrade, cluster upgrade --finalize
+    increment a/b k, cluster upgrade, cluster upgrade --finalize, cluster dismiss-copies
     clone a/b a/c, diff a/b, merge a/b, merge a/b --into a/c, revert a/b@7, log a/b
     restore a/b@7
     import lines a/b --key id, export a/b out

@@ -18,6 +18,7 @@ use ratoon_model::pack::{Pack, PackId};
 use ratoon_model::proto::internal::v1::{AddChunks, NewPack};
 use ratoon_model::proto::v1;
 use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::memory::MemoryState;
 use ratoon_store::{State, read};
 
 use crate::memory::{Machine, MemoryHost};
@@ -99,6 +100,27 @@ impl Cluster {
     /// A cluster of one node with this state.
     pub fn resumed(&self, node: Arc<MemoryHost>) -> Cluster {
         Cluster { machine: self.machine.clone(), nodes: vec![node], supervisors: Vec::new() }
+    }
+
+    /// A new process with a copy of the first node's disk. No jobs run.
+    pub fn copy(&self) -> Cluster {
+        let original = &self.nodes[0];
+        let node =
+            self.machine.resume(MemoryState::from_checkpoint(&original.db.checkpoint().unwrap()));
+        node.packs.content().extend(original.packs.content().clone());
+        self.resumed(node)
+    }
+
+    /// Ends the process of a cluster of one node, and starts a new one with its jobs.
+    pub fn restarted(mut self) -> Cluster {
+        self.stop_jobs();
+        self.copy().with_jobs()
+    }
+
+    /// The health conditions that the first node reports.
+    pub fn health_conditions(&self) -> Vec<v1::HealthCondition> {
+        let host = self.host();
+        host.conditions(&self.machine.run(host.status()))
     }
 
     pub fn with_jobs(mut self) -> Cluster {

@@ -53,6 +53,13 @@ impl Cluster {
             .unwrap();
     }
 
+    /// The indexes that the newest manifest can restore.
+    pub fn restore_points(&self) -> Vec<Index> {
+        let manifest = self.machine.run(ObjectSnapshotStore(self.volume()).newest(0));
+        let points = manifest.unwrap().unwrap_or_default().points;
+        restore_points(&points).iter().map(|(_, point)| point.index).collect()
+    }
+
     pub fn restore(&self, revision: Revision) -> Result<(Restore, MemoryState), Failure> {
         let store = ObjectSnapshotStore(self.volume());
         self.machine.run(async {

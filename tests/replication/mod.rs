@@ -1,4 +1,6 @@
 //! Copies outside the cluster: mirrors and backups.
 
 mod backups;
+mod copies;
+mod directories;
 mod mirrors;

@@ -223,6 +223,11 @@ impl Cluster {
         self.try_ok(&["status"])
     }
 
+    /// Waits until the status shows a health condition, and returns its message.
+    pub fn wait_for_condition(&mut self, code: &str) -> String {
+        self.wait_for(code, |cluster| message_of(&cluster.status()?, code))
+    }
+
     /// The status of one node.
     pub fn status_of(&mut self, number: usize) -> Value {
         let id = self.node(number).id;
@@ -232,6 +237,12 @@ impl Cluster {
             nodes.find(|node| node["id"] == id && node["reachable"] == true).cloned()
         })
     }
+}
+
+/// The message of a health condition in a status.
+pub fn message_of(status: &Value, code: &str) -> Option<String> {
+    let condition = status["conditions"].as_array()?.iter().find(|it| it["code"] == code)?;
+    Some(condition["message"].as_str()?.to_owned())
 }
 
 impl Drop for Cluster {

@@ -10,6 +10,7 @@ use ratoon_core::features::backups::messages::BackupManifest;
 use ratoon_core::features::backups::{self, ObjectSnapshotStore, Restore, restore_points};
 use ratoon_core::features::integrity::content_digest;
 use ratoon_core::host::Priority;
+use ratoon_core::host::epochs::EPOCHS;
 use ratoon_model::proto::v1::{Backup, BackupAction, SetBackupRequest};
 use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
@@ -196,11 +197,12 @@ fn drill(db: MemoryState) -> Result<()> {
     Ok(())
 }
 
-/// What is left besides the last restore point and its two manifests and the reserve.
+/// What is left besides the last restore point and its two manifests, the reserve and the markers.
 fn unpruned(world: &World) -> Result<Option<String>> {
     let manifest = manifest(world)?;
     let plan = at_once(Restore::plan(&store(world), &manifest, &Revision::Now, &Release::NEXT))?;
-    let stored = world.environment.store(URL).content().len();
+    let stored = Vec::from_iter(world.environment.store(URL).content().keys().cloned());
+    let stored = stored.iter().filter(|name| !name.starts_with(EPOCHS)).count();
     let needed = plan.objects().len() + 3;
     let points = restore_points(&manifest.points).len();
     let is_pruned = (stored, points) == (needed, 1);

@@ -3,6 +3,7 @@
 
 mod backups;
 mod branches;
+mod copies;
 mod features;
 mod files;
 mod loads;
@@ -89,6 +90,9 @@ impl Workloads {
         }
         if features.backups {
             all.push(Box::new(backups::Backups::new(world, contents)));
+        }
+        if features.files || features.backups {
+            all.push(Box::new(copies::Copies::new(world, features)));
         }
         Ok(Workloads { all, checked: vec![1; world.clusters.len()], next_tick_us: 0 })
     }

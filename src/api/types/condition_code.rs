@@ -116,6 +116,12 @@ conditions! {
     /// Two takeovers have replaced the same cluster, so this one refuses writes.
     RivalTakeOver = "rival_take_over", Critical, after 0 s,
         "choose one side: stop the nodes of both, and run `ratoon cluster recover --take-over` on the one to keep; see docs/operating/disaster_recovery.md";
+    /// An object store has writes that this cluster lacks: it runs from a copy or an old state of its disks, and refuses writes.
+    ClusterIsCopy = "cluster_is_copy", Critical, after 0 s,
+        "stop it; then restore the newest backup, or keep this state with `ratoon cluster recover`; see docs/operating/disaster_recovery.md";
+    /// A copy of this cluster has come to one of its object stores, so nothing is deleted there.
+    CopyDetected = "copy_detected", Warning, after 0 s,
+        "the copy refuses writes; if this cluster is the one to keep: `ratoon cluster dismiss-copies`";
     /// The Raft log of a node is unreadable, or may be incomplete.
     LogCorrupt = "log_corrupt", Critical, after 0 s,
         "start all other nodes, then restart this one if that lasts; if they are lost: ratoon cluster recover";
@@ -137,7 +143,7 @@ conditions! {
     /// No full scrub has completed for twice its interval, plus a day.
     ScrubOverdue = "scrub_overdue", Warning, after 30 s,
         "raise scrub.bytes_per_second_max, or run `ratoon cluster scrub`";
-    /// The last backup has failed, or its store has lost an object.
+    /// The last backup has failed, its store has lost an object, or a follower cannot use that store.
     BackupFailing = "backup_failing", Warning, after 0 s,
         "check the store and its credentials; `ratoon backup list` shows more";
     /// The store of a backup has lost objects, so earlier restore points are gone or lack files.

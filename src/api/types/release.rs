@@ -24,8 +24,8 @@ pub const TEST_LEVEL: FeatureLevel = NEWEST_LEVEL + 1;
 /// would apply it differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Capability {
-    /// The log records the writes to object stores, so that a copy of the cluster is recognised.
-    StoreHeads,
+    /// The log records the processes that write outside the cluster, so that a copy is recognised.
+    Incarnations,
     /// An access token records the token with which it was made.
     TokenParents,
     /// A grant that names a namespace ends with it.
@@ -40,7 +40,7 @@ impl Capability {
     /// Whether a cluster at `level` has it. Nothing else selects a behaviour by the level.
     pub fn is_in(self, level: FeatureLevel) -> bool {
         let since = match self {
-            Capability::StoreHeads => 5,
+            Capability::Incarnations => 5,
             Capability::TokenParents => 5,
             Capability::GrantsEndWithNamespace => 5,
             Capability::MarkedIncrements => 5,

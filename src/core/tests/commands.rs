@@ -189,6 +189,8 @@ fn clients_and_cluster() -> Vec<Row> {
         // The fingerprint of an empty certificate.
         (Command::rotate_authority(Keyring::default()), "admin, Access of all: rotate ca <af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262>"),
         (internal::RecordRival { epoch: 7 }.into(), "admin"),
+        (internal::RecordFork::default().into(), "admin"),
+        (internal::AdvanceIncarnation::default().into(), "admin"),
         (Command::set_node_addresses(node, addresses("two")), "admin"),
         (Command::set_priority(node, -1), "admin, Access of all: set priority <-1 of node 2>"),
         (Command::add_learner(node), "admin"),

@@ -1,10 +1,12 @@
 //! The health conditions of backups.
 
-use ratoon_jobs::conditions::{Finding, HealthRules, Observation};
+use ratoon_jobs::conditions::{Finding, HealthRules, Observation, node_name};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1;
 use ratoon_model::types::{ConditionCode as Code, ShownTime};
 use ratoon_store::StateError;
+
+use super::probe::Probes;
 
 pub struct Rules;
 
@@ -17,6 +19,17 @@ impl HealthRules for Rules {
         let backups = super::list(view, observation.now)?;
         let failing = backups.iter().filter_map(backup);
         Ok(failing.chain(backups.iter().filter_map(lost_points)).collect())
+    }
+
+    fn findings_of_node(&self, observation: &Observation<'_>) -> Vec<Finding> {
+        let node = node_name(observation.status.id);
+        let mut found = Vec::new();
+        for (url, probed) in observation.notes.get::<Probes>().0.lock().iter() {
+            let Some(failure) = &probed.failure else { continue };
+            let message = format!("backups would fail if {node} led: {}", failure.message);
+            found.push(Finding::new(Code::BackupFailing, url, message).advising(&failure.hint));
+        }
+        found
     }
 }
 

@@ -1,5 +1,6 @@
 //! Keeps packs for backups that lag, and adapts the destinations to a takeover.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use ratoon_jobs::conditions::HealthRules;
@@ -12,6 +13,7 @@ use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::hooks::{Event, Feature};
 
 use super::messages::BackupRow;
+use super::probe::{ProbeJob, Probes};
 use super::{BackupJob, LogRetention};
 use crate::tables::BACKUPS;
 
@@ -54,6 +56,12 @@ const JOBS: &[JobKind] = &[
         JobKind::SHORT_STEP,
         Runs::OnEveryNode(|host| Box::new(LogRetention::new(host))),
     ),
+    JobKind::new(
+        "destinations",
+        Priority::Low,
+        JobKind::SHORT_STEP,
+        Runs::OnEveryNode(|host| Box::new(ProbeJob(host))),
+    ),
     JobKind::new("backup", Priority::Low, JobKind::HUGE_STEP, Runs::OnLeader(destinations))
         .following_entries(),
 ];
@@ -61,6 +69,10 @@ const JOBS: &[JobKind] = &[
 impl Service for Hooks {
     fn jobs(&self) -> &'static [JobKind] {
         JOBS
+    }
+
+    fn new_notes(&self) -> Option<Box<dyn Any + Send + Sync>> {
+        Some(Box::new(Probes::default()))
     }
 
     fn health_rules(&self) -> Option<&'static dyn HealthRules> {

@@ -26,6 +26,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::{Either, select};
 use ratoon_api::backoff::Backoff;
+use ratoon_jobs::host::markers::Access;
 use ratoon_jobs::host::{Host, Job, JobStep};
 use ratoon_model::codec::{decode_entry, decode_request};
 use ratoon_model::limits::BACKUP_LATE;
@@ -168,12 +169,14 @@ fn due(row: &BackupRow, known: Known, now: ClusterTime) -> Due {
     }
 }
 
-/// Whether an entry changes nothing that a restore would miss: it is empty, or about backups.
+/// Whether an entry changes nothing that a restore would miss: it is empty, or about backups
+/// or markers.
 fn is_routine(entry: &LoggedEntry) -> bool {
     let Ok((_, request)) = decode_entry(entry.data.clone()) else { return false };
     request.is_empty()
-        || decode_request(request)
-            .is_ok_and(|request| matches!(request.command, Command::Backup(_)))
+        || decode_request(request).is_ok_and(|request| {
+            matches!(request.command, Command::Backup(_) | Command::AdvanceIncarnation(_))
+        })
 }
 
 impl Failures {
@@ -471,7 +474,6 @@ impl Session {
         backup: &Backup,
         request: Request,
     ) -> Result<JobStep, BackupError> {
-        let now = destination.host.now();
         if self.prepared < backup.requested {
             match request {
                 Request::Prune => self.make_space(destination, writer, backup).await?,
@@ -481,6 +483,8 @@ impl Session {
             self.prepared = backup.requested;
         }
 
+        let access = writer.shared.claim().await?;
+        let now = destination.host.now();
         let keep = Duration::from_millis(backup.keep_ms);
         let snapshot_age_max = match request {
             Request::Prune => keep,
@@ -503,7 +507,8 @@ impl Session {
 
         if serves_request || now.monotonic >= self.thinned_at + PERIODS[0] {
             // Without a schedule, nothing expires until an operator asks for that.
-            let expires = request == Request::Prune || backup.every_ms > 0;
+            let expires =
+                access == Access::Full && (request == Request::Prune || backup.every_ms > 0);
             let keep = if expires { keep } else { Duration::MAX };
             writer.thin(now.monotonic, keep);
             if now.monotonic - ClusterTime::from_millis(self.progress.lost_point_ms) >= keep {
@@ -612,6 +617,11 @@ impl Session {
             return Ok(());
         }
         writer.release_reserve().await?;
+        if writer.shared.claim().await? == Access::AppendOnly {
+            let message = "nothing is deleted while another copy of this cluster may need it";
+            let hint = "`ratoon status` shows that copy, and how to give it up";
+            return Err(Failure::new(Code::Diverged, message).hint(hint).into());
+        }
         writer.forget_listing();
         // An older point must not be deleted in favour of a newer point that cannot be restored.
         writer.unread = writer.inspect().await?.missing;

@@ -12,6 +12,7 @@
 //! | know which packs to store | `packs.rs` |
 //! | replace what the store has lost | `healing.rs` |
 //! | find the objects of a destination | `store.rs` |
+//! | know that a follower could continue | `probe.rs` |
 //! | rebuild a state | `restore.rs` |
 
 pub mod commands;
@@ -21,6 +22,7 @@ pub mod hooks;
 mod job;
 pub mod messages;
 pub mod packs;
+mod probe;
 mod restore;
 mod retention;
 mod state;

@@ -22,7 +22,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use ratoon_api::objects::{Objects, PutMode};
 use ratoon_files::digest_of;
+use ratoon_jobs::host::markers::SharedStore;
+use ratoon_jobs::host::{Host, epochs};
 use ratoon_model::types::{Code, Digest, Failure, from_earlier_release};
+use ratoon_store::read;
 
 use super::BackupError;
 use super::messages::{BackupManifest, BackupPoint, ObjectRef, PointContents};
@@ -99,6 +102,12 @@ impl ObjectRef {
 }
 
 impl ObjectSnapshotStore {
+    /// The markers of this cluster beside the backups.
+    pub fn shared(&self, host: &Arc<dyn Host>, url: &str) -> Result<SharedStore, Failure> {
+        let (cluster, _) = read::cluster(&*host.state()?)?;
+        Ok(SharedStore::new(host.clone(), url, self.0.clone(), epochs::epochs_of_backup(cluster)))
+    }
+
     /// Reads a data object, and verifies its digest.
     pub async fn read(&self, object: &ObjectRef) -> Result<Bytes, Failure> {
         let name = data_name(object.id());
@@ -160,7 +169,7 @@ impl ObjectSnapshotStore {
         }
     }
 
-    pub(super) async fn manifest_numbers(&self) -> Result<Vec<u64>, Failure> {
+    pub async fn manifest_numbers(&self) -> Result<Vec<u64>, Failure> {
         Ok(self.0.list(MANIFESTS).await?.iter().filter_map(|name| name.parse().ok()).collect())
     }
 

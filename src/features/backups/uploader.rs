@@ -69,6 +69,13 @@ impl Uploader {
         }
     }
 
+    /// Keeps new objects from replacing these. A copy of the cluster may have had a session with
+    /// the same index.
+    pub fn avoid(&self, objects: &[ObjectRef]) {
+        let of_session = objects.iter().filter(|object| object.job == self.session);
+        self.written.lock().last_serial = of_session.map(|object| object.serial).max().unwrap_or(0);
+    }
+
     /// Stores the concatenation of `pieces` as a new object.
     pub async fn put(&self, pieces: Vec<Bytes>) -> Result<ObjectRef, Failure> {
         let mut hasher = blake3::Hasher::new();

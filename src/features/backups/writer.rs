@@ -29,6 +29,7 @@ use prost::Message;
 use ratoon_api::fault;
 use ratoon_api::objects::{Listing, PutMode};
 use ratoon_files::messages::PackRow;
+use ratoon_jobs::host::markers::{Access, Kind, Marker, SharedStore};
 use ratoon_jobs::host::{Host, epochs};
 use ratoon_model::kv::View;
 use ratoon_model::limits::MIB;
@@ -74,6 +75,7 @@ const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 pub struct Writer {
     pub host: Arc<dyn Host>,
     pub uploader: Uploader,
+    pub shared: SharedStore,
     pub timeline: Timeline,
     /// The last manifest, without its points.
     pub manifest: BackupManifest,
@@ -146,25 +148,11 @@ fn of_other_cluster(backup: &Backup) -> BackupError {
     Failure::new(Code::WrongCluster, message).hint(hint).into()
 }
 
-fn not_found(host: &Arc<dyn Host>, backup: &Backup) -> BackupError {
-    let message = format!("node {} does not find the earlier backups at {}", host.id(), backup.url);
+pub(super) fn not_found(host: &Arc<dyn Host>, url: &str) -> Failure {
+    let message = format!("node {} does not find the earlier backups at {url}", host.id());
     let hint =
         "all nodes must see the same directory; if they were deleted, run `ratoon backup forget`";
-    Failure::new(Code::BackupNotFound, message).hint(hint).into()
-}
-
-/// Fails if the manifest was written by a *rival*: another cluster that has independently taken
-/// over from the same lost cluster. The rival's backup stays untouched until the operator has
-/// chosen between the two.
-async fn refuse_rival(host: &Arc<dyn Host>, manifest: &BackupManifest) -> Result<(), Failure> {
-    let Some(own) = host.register().keyring.take_over.clone() else { return Ok(()) };
-    let Some(authority) = &manifest.authority else { return Ok(()) };
-    let author = authority.take_over();
-    if own.includes(author.epoch) || author.includes(own.epoch) {
-        return Ok(());
-    }
-    epochs::record_rivals(host, &[author.epoch]).await?;
-    host.register().keyring.require_no_rival()
+    Failure::new(Code::BackupNotFound, message).hint(hint)
 }
 
 impl BackupManifest {
@@ -172,6 +160,11 @@ impl BackupManifest {
     pub fn epoch(&self) -> Index {
         let keyring = self.authority.as_ref().and_then(|authority| authority.keyring.as_ref());
         keyring.map_or(0, |keyring| keyring.epoch())
+    }
+
+    /// Who wrote this manifest. Without a marker, only the epoch is known.
+    fn writer(&self) -> Marker {
+        Marker::parse(&self.marker).unwrap_or(Marker { epoch: self.epoch(), kind: Kind::TakeOver })
     }
 }
 
@@ -313,22 +306,23 @@ impl Writer {
         // The number of the last manifest that the cluster has recorded; 0 if there is none.
         let known = progress.manifest;
         let Manifests { newest, last_number, .. } = store.manifests(known).await?;
-        if let Some(manifest) = &newest
-            && manifest.cluster == cluster
-        {
-            refuse_rival(&host, manifest).await?;
-        }
+        let shared = store.shared(&host, &backup.url)?;
+        let is_of_copy = match &newest {
+            Some(manifest) if manifest.cluster != cluster => return Err(of_other_cluster(backup)),
+            Some(manifest) => shared.is_of_copy(manifest.writer()).await?,
+            None => false,
+        };
 
         let mut manifest = match newest {
-            Some(manifest) if manifest.cluster != cluster => return Err(of_other_cluster(backup)),
-            Some(manifest) if manifest.epoch() > keyring.epoch() => {
-                host.end_replaced(manifest.epoch());
-                return Err(BackupError::Superseded);
+            // A copy has gone on from the last point that this cluster has recorded.
+            Some(mut manifest) if is_of_copy => {
+                manifest.points.retain(|point| point.index <= progress.logged_index);
+                manifest
             }
             Some(manifest) if manifest.job >= session => return Err(BackupError::Superseded),
             Some(manifest) if last_number + 1 >= known => manifest,
             None if known == 0 => BackupManifest { cluster, ..BackupManifest::default() },
-            _ => return Err(not_found(&host, backup)),
+            _ => return Err(not_found(&host, &backup.url).into()),
         };
 
         // Prefer a manifest that the cluster has recorded, because a newer manifest may have been
@@ -350,6 +344,7 @@ impl Writer {
         let mut writer = Writer {
             uploader: Uploader::new(host.clone(), store, session),
             host,
+            shared,
             timeline: Timeline::default(),
             manifest: BackupManifest { job: session, number: last_number.max(known), ..manifest },
             witness,
@@ -365,6 +360,7 @@ impl Writer {
 
         let newest = restore_points(&points).pop().map(|(_, point)| point.clone());
         writer.timeline = writer.load(points).await?;
+        writer.uploader.avoid(&writer.timeline.distinct_objects());
         // If a point loses its contents, all later points lose the packs that it added.
         let has_lost_contents =
             writer.timeline.points.iter().any(|point| point.summary.contents.is_none());
@@ -620,6 +616,8 @@ impl Writer {
         }
         self.require_witness().await?;
         self.uploader.confirm().await?;
+        let marker = self.shared.put_head().await?;
+        self.manifest.marker = marker.map(|marker| marker.to_string()).unwrap_or_default();
         self.put_manifest().await?;
         self.require_witness().await?;
         // Only now is the new manifest a witness: until here, it may have gone to the wrong store.
@@ -755,8 +753,12 @@ impl Writer {
             .collect()
     }
 
-    /// Deletes the first objects, for the time of a round. The next inspection finds any that stay.
+    /// Deletes the first objects, for the time of a round. The next inspection finds any that stay,
+    /// such as all that a copy of the cluster may need.
     pub async fn delete(&self, names: &mut Vec<String>) -> Result<(), Failure> {
+        if !names.is_empty() && self.shared.claim().await? == Access::AppendOnly {
+            names.clear();
+        }
         let delete = |name: String| async move {
             fault::point(fault::Point::BackupObjectDoomed);
             self.uploader.store.0.delete(&name).await

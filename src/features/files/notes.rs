@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use ratoon_jobs::host::Place;
 use ratoon_model::pack::PackId;
-use ratoon_model::types::Failure;
+use ratoon_model::types::{Failure, Instant};
 use ratoon_replica::PackProgress;
 
 use crate::pipeline::Pipeline;
@@ -52,6 +52,8 @@ pub(crate) struct StoreHealth {
     pub outage: Option<Failure>,
     /// Why the last write has failed. A store that is full or read-only still serves reads.
     pub write_failure: Option<Failure>,
+    /// When this node next proves that it can write.
+    pub write_due_at: Instant,
     /// The name of an object that the store has refused to read, and the reason.
     pub read_failure: Option<(String, Failure)>,
     pub wants_probe: bool,

@@ -13,8 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::pack::{PackId, StoredChunk};
-use ratoon_model::proto::internal::v1::AddChunks;
-use ratoon_model::types::{Consistency, Failure, FileCommand};
+use ratoon_model::types::{Consistency, Failure};
 
 use super::proof::Sought;
 use super::state::messages::{ChunkRow, FileStores, PackRow};
@@ -87,9 +86,7 @@ impl Packs {
         }
         drop(view);
         for (store, Replacement { chunks, corrupt_packs }) in by_store {
-            let pack = Some(self.write_pack(store, chunks).await?);
-            let add = AddChunks { pack, replaces: corrupt_packs, ..AddChunks::default() };
-            self.commit(FileCommand::Add(add)).await?;
+            self.replace_packs(store, chunks, corrupt_packs).await?;
         }
         Ok(())
     }

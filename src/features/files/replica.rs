@@ -17,10 +17,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::try_join;
 use parking_lot::MutexGuard;
 use ratoon_api::fault::{self, Point};
 use ratoon_api::objects::PutMode;
+use ratoon_jobs::host::epochs::EPOCHS;
+use ratoon_jobs::host::markers::SharedStore;
 use ratoon_jobs::host::{FileOptions, Host, Place};
 use ratoon_model::kv::View;
 use ratoon_model::limits::{CHUNKS_PER_CALL_MAX, PACK_ADD_MIN, UPLOAD_IDLE};
@@ -270,7 +273,7 @@ impl Packs {
         let view = self.host.state()?;
         let duplicates = chunks_where(&sent, |chunk| keeps_stored_copy(&*view, chunk, &store))?;
         let (pack, mut proof) = try_join(
-            self.write_pack(store, stored),
+            self.write_pack(store.clone(), stored),
             self.prove(&*view, &duplicates, Duration::MAX),
         )
         .await?;
@@ -290,7 +293,32 @@ impl Packs {
             other => other?,
         }
 
-        self.require_kept_copies(&sent, &proof).await
+        try_join(self.require_kept_copies(&sent, &proof), self.record_write(&store)).await.map(drop)
+    }
+
+    /// Writes a pack with `chunks`, and moves them there from the packs that it `replaces`.
+    pub(super) async fn replace_packs(
+        &self,
+        store: String,
+        chunks: Vec<StoredChunk>,
+        replaces: Vec<Bytes>,
+    ) -> Result<(), Failure> {
+        // Files rely on the new pack as soon as its entry is applied, so a head must precede that.
+        let pack = Some(self.write_pack(store.clone(), chunks).await?);
+        self.record_write(&store).await?;
+        self.commit(FileCommand::Add(AddChunks { pack, replaces, ..AddChunks::default() })).await?;
+        self.record_write(&store).await
+    }
+
+    /// Keeps a copy of this cluster from before now from deleting the packs that it has no rows for.
+    async fn record_write(&self, store: &str) -> Result<(), Failure> {
+        if store.is_empty() { Ok(()) } else { self.shared(store)?.record_write().await }
+    }
+
+    /// The markers beside the packs in an object store.
+    pub fn shared(&self, url: &str) -> Result<SharedStore, Failure> {
+        let objects = self.objects(&self.store_place(url)?)?;
+        Ok(SharedStore::new(self.host.clone(), url, objects, EPOCHS.to_owned()))
     }
 
     /// Checks that the stored copies of the `sent` chunks exist, after their entry was applied.
@@ -350,7 +378,7 @@ impl Packs {
     }
 
     /// Makes a pack durable in an object store, or on the nodes if `store` is empty.
-    pub(super) async fn write_pack(
+    async fn write_pack(
         &self,
         store: String,
         chunks: Vec<StoredChunk>,
@@ -363,6 +391,7 @@ impl Packs {
             let holders = if store.is_empty() {
                 self.replicate(&pack).await?
             } else {
+                self.shared(&store)?.require_own().await?;
                 self.put(self.store_place(&store)?, &pack).await?;
                 Vec::new()
             };

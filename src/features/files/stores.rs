@@ -29,9 +29,10 @@ const PROBE_EVERY: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a waiting call asks for a probe, and the job looks for such requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// An empty directory to list, and an object to write.
+/// How often a node proves that it can write to a store that gets new packs.
+const WRITE_PROBE_EVERY: Duration = Duration::from_mins(10);
+/// An empty directory to list.
 const PROBE_DIRECTORY: &str = "probes";
-const PROBE_OBJECT: &str = "probe";
 
 /// The job that sends the probes.
 pub struct StoreProbes {
@@ -94,15 +95,26 @@ impl StoreProbes {
             let failure = self.failure_of(&before.url, reading).await;
             update(host, &place, |health| health.read_failure = Some(name).zip(failure));
         }
-        if before.write_failure.is_some() {
+        let is_write_due = before.write_due_at <= host.instant() && self.gets_packs(&before.url);
+        if before.write_failure.is_some() || is_write_due {
             let writing = async {
                 let objects = host.objects(&place)?;
-                objects.put(PROBE_OBJECT, vec!["ratoon".into()], PutMode::Overwrite).await?;
-                objects.delete(PROBE_OBJECT).await
+                let name = format!("probe-{}", host.id());
+                objects.put(&name, vec!["ratoon".into()], PutMode::Overwrite).await?;
+                objects.delete(&name).await
             };
             let failure = self.failure_of(&before.url, writing).await;
-            update(host, &place, |health| health.write_failure = failure);
+            update(host, &place, |health| {
+                health.write_failure = failure;
+                health.write_due_at = host.instant() + WRITE_PROBE_EVERY;
+            });
         }
+    }
+
+    /// Whether some namespace stores its new packs there. A former store may be read-only.
+    fn gets_packs(&self, url: &str) -> bool {
+        let Ok(view) = self.packs.host.state() else { return false };
+        state::stores(&*view).is_ok_and(|stores| stores.current.values().any(|it| it == url))
     }
 
     async fn failure_of(

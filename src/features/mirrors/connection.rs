@@ -42,6 +42,8 @@ impl Connection {
         host: &Arc<dyn Host>,
         name: &str,
     ) -> Result<Arc<dyn Remote>, Failure> {
+        // A copy would call in the name of the original.
+        host.register().keyring.require_no_fork()?;
         let stored = state::remote(&*host.state()?, name)?;
         if stored.is_suspended {
             return Err(suspended(name));

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use ratoon_api::backoff::Backoff;
 use ratoon_api::parse::milliseconds;
 use ratoon_files::{ChunkSource, Packs, chunks_of};
-use ratoon_jobs::host::{Clock, Host, Job, JobStep, Priority, Remote, Supervised, Task};
+use ratoon_jobs::host::{Clock, Host, Job, JobStep, Priority, Remote, Supervised, Task, markers};
 use ratoon_model::proto::internal::v1::ReportPush;
 use ratoon_model::proto::{failure_to_proto, v1};
 use ratoon_model::types::{
@@ -148,6 +148,7 @@ impl PushedMirror {
 
     async fn begin(&mut self) -> Result<(Push<NodeSource>, Task<()>), Failure> {
         let PushedMirror { host, target, started_index, .. } = self;
+        markers::wait_for_original(host).await?;
         let state = host.view(Consistency::Linearizable).await?;
         let row = state::push_row(&*state.view, target, *started_index)?;
         let driver = Driver::Mirror { started_index: *started_index };

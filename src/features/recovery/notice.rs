@@ -3,7 +3,7 @@
 //! They trust neither the new nodes nor the new certificate authority. So the new leader keeps
 //! sending a *notice* to their addresses, which proves that its sender knows their cluster secret.
 //! The node that has such an address now may also be a new node, or a node of a rival
-//! (`rivals.rs`). Such nodes respond with their lineage.
+//! (`jobs/host/epochs.rs`). Such nodes respond with their lineage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

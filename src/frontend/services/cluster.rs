@@ -176,6 +176,16 @@ impl Cluster for Services {
         admin::finalize_upgrade(&host, &client).await
     }
 
+    async fn dismiss_copy(
+        &self,
+        client: Caller,
+        request: DismissCopyRequest,
+    ) -> Result<DismissCopyResponse, Failure> {
+        client.require_admin()?;
+        self.require_capability(types::Capability::Incarnations).await?;
+        self.execute(&client, request).await
+    }
+
     async fn confirm_clock(
         &self,
         client: Caller,

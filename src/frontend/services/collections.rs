@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use ratoon_api::objects::{Objects, PutMode};
 use ratoon_core::features::usage::{UsageOptions, usage};
 use ratoon_core::features::{files, quotas, watches};
 use ratoon_core::store::{RequestError, read};
@@ -10,11 +9,8 @@ use ratoon_model::proto::v1::*;
 use ratoon_model::proto::{
     collection_from, consistency_from, cursor_from, namespace_from, scope_from,
 };
-use ratoon_model::types::{
-    Failure, Index, Name, Permission, RegisteredClient, Retry, validate_store_url,
-};
+use ratoon_model::types::{Failure, Index, Name, Permission, RegisteredClient, validate_store_url};
 use ratoon_node::StateView;
-use ratoon_storage::objects::Store;
 
 use super::Services;
 use crate::grpc::Collections;
@@ -78,17 +74,6 @@ fn conceal_origin(client: &RegisteredClient, origin: &mut Origin) {
     origin.name.take_if(|name| !may_read(client, &name.namespace));
 }
 
-/// Fails unless this node can write to an object store.
-async fn probe_store(url: String) -> Result<(), Failure> {
-    let probing = async {
-        let store = Store::open(&url)?;
-        store.put("probe", vec!["ratoon".into()], PutMode::Overwrite).await?;
-        store.delete("probe").await
-    };
-    // Most often the URL is wrong, and retries would only delay the error.
-    probing.await.map_err(|failure| Failure { retry: Retry::Never, ..failure })
-}
-
 #[tonic::async_trait]
 impl Collections for Services {
     async fn configure_namespace(
@@ -100,7 +85,9 @@ impl Collections for Services {
             // The probe uses the node's credentials, and precedes the checks of the command.
             client.require_admin()?;
             validate_store_url(url)?;
-            spawn(probe_store(files::packs_url(url, self.handle.cluster()))).await?;
+            let handle = self.handle.clone();
+            let url = files::packs_url(url, handle.cluster());
+            spawn(async move { handle.require_usable_store(&url).await }).await?;
         }
 
         self.execute(&client, request).await

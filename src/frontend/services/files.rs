@@ -410,7 +410,7 @@ impl Backups for Services {
         if !request.key.is_empty() && known.iter().all(|backup| backup.url != request.url) {
             let handle = self.handle.clone();
             let url = request.url.clone();
-            spawn(async move { handle.require_shared_directory(&url).await }).await?;
+            spawn(async move { handle.require_usable_store(&url).await }).await?;
         }
 
         let command = BackupCommand::Set(request);

@@ -24,7 +24,7 @@ use ratoon_core::FEATURES;
 use ratoon_core::store::commands::Admitted;
 use ratoon_model::proto::v1::SessionSequence;
 use ratoon_model::proto::{invalid, session_from};
-use ratoon_model::types::{Code, Command, Failure, Index, Request};
+use ratoon_model::types::{Capability, Code, Command, Consistency, Failure, Index, Request};
 use ratoon_node::{Executed, Handle, MemoryPlan};
 use tokio_util::sync::CancellationToken;
 
@@ -60,6 +60,16 @@ impl Services {
     ) -> Result<R::Response, Failure> {
         let session = only_session(request.session_mut().take(), caller.session)?;
         self.admit_and_propose(caller, session, request.into()).await?.response.decode()
+    }
+
+    /// Keeps a command out of the log while nodes of an earlier release may have to apply it.
+    async fn require_capability(&self, capability: Capability) -> Result<(), Failure> {
+        let state = self.handle.host().view(Consistency::Linearizable).await?;
+        if capability.is_in(ratoon_core::store::read::feature_level(&*state.view)?) {
+            return Ok(());
+        }
+        Err(Failure::new(Code::Incompatible, "the cluster's feature level is too low for this")
+            .hint("upgrade all nodes, and run `ratoon cluster upgrade --finalize`"))
     }
 
     /// Executes a command that this node has built for the caller. Returns its log index.

@@ -36,9 +36,6 @@ pub(super) fn findings(
     rules: &[&dyn HealthRules],
 ) -> Result<Vec<Finding>, StateError> {
     let mut found = outsiders(view)?;
-    if let Err(refusal) = read::cluster(view)?.1.require_no_rival() {
-        found.push(Finding::new(Code::RivalTakeOver, "", refusal.message));
-    }
     for rules in rules {
         found.extend(rules.findings(view, observation)?);
     }

@@ -30,6 +30,7 @@ use slog::Logger;
 
 use self::tracker::{Change, Tracker};
 use crate::host::Notes;
+use crate::host::markers::MarkerNotes;
 
 pub use cluster::HealthRules;
 pub use events::{Events, merge_events};
@@ -97,6 +98,7 @@ pub struct Observation<'a> {
     /// The node's state; `None` if the node has no state that it may use.
     pub state: Option<&'a dyn View>,
     pub notes: &'a Notes,
+    pub markers: &'a MarkerNotes,
     pub contacts: &'a Contacts,
     pub local_time: Now,
     pub now: CommitTime,

@@ -6,6 +6,7 @@
 mod disk;
 pub mod epochs;
 pub mod job;
+pub mod markers;
 mod options;
 mod remote;
 mod shared;
@@ -266,6 +267,7 @@ impl dyn Host {
             status,
             state: state.as_deref(),
             notes: &self.jobs().notes,
+            markers: &self.jobs().markers,
             contacts: &self.contacts(),
             local_time: self.local_time(),
             now: self.now(),

@@ -9,6 +9,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 use ratoon_replica::{ApplyOutput, Collected, LoadMeter};
 
+use super::markers::MarkerNotes;
 use super::{JobBoard, Service};
 use crate::conditions::Conditions;
 
@@ -18,6 +19,7 @@ pub struct JobState {
     pub board: JobBoard,
     pub conditions: Conditions,
     pub notes: Notes,
+    pub markers: MarkerNotes,
     /// Raised when an entry has given the leader new work.
     pub started: Signal,
     pub(crate) load: Mutex<LoadMeter>,
@@ -32,6 +34,7 @@ impl JobState {
             board: JobBoard::default(),
             conditions: Conditions::default(),
             notes: Notes(services.iter().filter_map(|service| service.new_notes()).collect()),
+            markers: MarkerNotes::default(),
             started: Signal::default(),
             load: Mutex::default(),
             collected: Mutex::default(),

@@ -56,7 +56,8 @@ impl Keyring {
     /// old node has.
     pub fn taken_over(&self, first: Keyring, take_over: TakeOver) -> Keyring {
         let Keyring { nodes, last_node, .. } = first;
-        Keyring { nodes, last_node, take_over: Some(take_over), ..self.rotated(UnixTime::ZERO) }
+        let take_over = Some(take_over);
+        Keyring { nodes, last_node, take_over, fork: None, ..self.rotated(UnixTime::ZERO) }
     }
 
     /// Returns the authority that has signed a client's certificate, as the number of rotations

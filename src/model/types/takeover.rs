@@ -88,8 +88,20 @@ impl Keyring {
         self.take_over.as_ref().map_or(&[], |take_over| &take_over.rivals)
     }
 
-    /// Fails if the cluster has detected another takeover.
-    pub fn require_no_rival(&self) -> Result<(), Failure> {
+    /// Fails if the cluster has found itself to be a copy.
+    pub fn require_no_fork(&self) -> Result<(), Failure> {
+        if self.fork.is_none() {
+            return Ok(());
+        }
+        let message =
+            "the cluster runs from a copy or an old state of its disks, so it refuses writes";
+        Err(Failure::new(Code::ReadOnly, message)
+            .hint("an operator must decide which state to keep: see `ratoon status`"))
+    }
+
+    /// Fails if the cluster has met another history of itself, and waits for an operator.
+    pub fn require_writable(&self) -> Result<(), Failure> {
+        self.require_no_fork()?;
         if self.rivals().is_empty() {
             return Ok(());
         }

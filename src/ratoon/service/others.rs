@@ -108,7 +108,7 @@ impl OtherTakeOvers {
             places.push((files::packs_url(&url, cluster), epochs::EPOCHS.to_owned()));
         }
         for backup in backups::list(view, read::time(view)?)? {
-            places.push((backup.url, recovery::epochs_of_backup(cluster)));
+            places.push((backup.url, epochs::epochs_of_backup(cluster)));
         }
         let list = async |(url, directory): (String, String)| {
             epochs::marked_epochs(&Store::open(&url)?, &directory).await

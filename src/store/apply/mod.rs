@@ -177,7 +177,7 @@ fn admit(tx: &mut Transaction<'_>, request: &PlannedRequest) -> Result<(), Reque
     }
 
     if !request.runs_despite_rivals
-        && let Err(failure) = tx.state.register.keyring.require_no_rival()
+        && let Err(failure) = tx.state.register.keyring.require_writable()
         && !retries::is_repeated(tx, request)?
     {
         return Err(failure.into());

@@ -47,7 +47,8 @@ pub fn rotate_authority(tx: &mut Transaction<'_>, next: &Keyring) -> Result<(), 
         (keyring.last_node, keys.collect::<Vec<_>>())
     };
     let is_next = current.rotations.checked_add(1) == Some(next.rotations);
-    if !is_next || nodes(next) != nodes(current) || next.rivals() != current.rivals() {
+    let has_same_splits = next.rivals() == current.rivals() && next.fork == current.fork;
+    if !is_next || nodes(next) != nodes(current) || !has_same_splits {
         return Err(outdated());
     }
     tokens::revoke_tokens(tx, None)?;

@@ -1,13 +1,16 @@
-//! Split-brain protection: a cluster that has detected a rival takeover refuses writes.
-//! `recovery/rivals.rs` explains how they detect each other.
+//! Split-brain protection: a cluster refuses writes once it has met a rival takeover, or has found
+//! itself to be a copy. `jobs/host/markers` explains how it finds out.
 //!
 //! No command lifts the refusal: only the next takeover does.
 
+use ratoon_model::proto::internal::v1::Fork;
 use ratoon_model::proto::v1::{CreateTagRequest, DropTagRequest};
 use ratoon_model::types::{Command, FileCommand, Index, Keyring, Name};
 
 use super::keyring;
 use crate::error::RequestError;
+use crate::stored::AtIndex;
+use crate::tables::DISMISSED_COPIES;
 use crate::transaction::Transaction;
 use crate::transaction::audit::{self, Audit};
 
@@ -26,6 +29,8 @@ pub(crate) fn runs_despite_rivals(command: &Command) -> bool {
         // The nodes keep the data safe.
         CreateToken(_) | RevokeToken(_) | RedeemToken(_) | UpdateNode(_) | SetPin(_)
         | ReleasePin(_) | StepClock(_) | ComputeDigest(_) | Scrub(_) | RecordRival(_) => true,
+        // The other side must learn of this one.
+        AdvanceIncarnation(_) | RecordFork(_) => true,
         // Jobs may still report. Garbage collection is paused, because nobody can extend a clone or
         // a history now.
         ReplicationProgress(_) | ReportReplicationFailure(_) => true,
@@ -48,4 +53,21 @@ pub fn record_rival(tx: &mut Transaction<'_>, epoch: Index) -> Result<(), Reques
     keyring::put_keyring(tx, keyring)?;
     tx.starts_work = true;
     Ok(audit::audit(tx, Audit::access("meet rival", format!("epoch {epoch}")))?)
+}
+
+/// Records that the cluster is a copy. Only the first evidence is kept.
+pub fn record_fork(tx: &mut Transaction<'_>, fork: Fork) -> Result<(), RequestError> {
+    if tx.state.register.keyring.fork.is_some() {
+        return Ok(());
+    }
+    let audit = Audit::access("stop as a copy", &fork.url);
+    let keyring = Keyring { fork: Some(fork), ..Keyring::clone(&tx.state.register.keyring) };
+    keyring::put_keyring(tx, keyring)?;
+    Ok(audit::audit(tx, audit)?)
+}
+
+/// Records that the objects of a copy need not be kept.
+pub fn dismiss_copy(tx: &mut Transaction<'_>, incarnation: u64) {
+    let dismissal = AtIndex { index: tx.index() };
+    DISMISSED_COPIES.put(tx, &incarnation, &dismissal);
 }

@@ -10,7 +10,7 @@ use ratoon_model::proto::{DecodeError, addresses_from, node_id, v1};
 use ratoon_model::types::{Digest, MembershipChange, ScrubCommand, TokenId};
 
 use super::hash_from;
-use crate::cluster::{feature_level, keyring, membership, pins, rivals, tokens};
+use crate::cluster::{feature_level, incarnations, keyring, membership, pins, rivals, tokens};
 use crate::transaction::audit::{self, Audit};
 use crate::transaction::plan::{Effect, Planned, Rules};
 
@@ -18,6 +18,7 @@ use crate::transaction::plan::{Effect, Planned, Rules};
 const PRIORITY_MAX: u32 = 100;
 /// Size of one key of a node, or of the cluster secret when it is encrypted for the node.
 const NODE_KEY_BYTES_MAX: usize = 128;
+const FORK_TEXT_BYTES_MAX: usize = 2_048;
 
 /// Stores a join token by the hash of its secret. The secret itself is in no log.
 pub fn create_token(message: internal::CreateToken) -> Planned<()> {
@@ -74,6 +75,30 @@ pub fn rotate_authority(encoded: Bytes) -> Planned<()> {
 
 pub fn record_rival(message: internal::RecordRival) -> Planned<()> {
     Ok(Rules::admin().call(move |tx| rivals::record_rival(tx, message.epoch)))
+}
+
+pub fn record_fork(message: internal::RecordFork) -> Planned<()> {
+    let fork = message.fork.unwrap_or_default();
+    if fork.url.len().max(fork.other.len()) > FORK_TEXT_BYTES_MAX {
+        return Err(DecodeError::refused("the description of a fork is too long"));
+    }
+    Ok(Rules::admin().call(move |tx| rivals::record_fork(tx, fork)))
+}
+
+pub fn advance_incarnation(
+    message: internal::AdvanceIncarnation,
+) -> Planned<internal::Incarnation> {
+    Ok(Rules::admin().call(move |tx| incarnations::advance(tx, message)))
+}
+
+pub fn dismiss_copy(request: v1::DismissCopyRequest) -> Planned<v1::DismissCopyResponse> {
+    let Ok(id) = u64::from_str_radix(&request.id, 16) else {
+        return Err(DecodeError::refused("the id of a copy has 16 hexadecimal digits"));
+    };
+    Ok(Rules::admin().audit(Audit::access("dismiss copy", format!("{id:016x}"))).call(move |tx| {
+        rivals::dismiss_copy(tx, id);
+        Ok(v1::DismissCopyResponse { index: tx.index() })
+    }))
 }
 
 pub fn update_node(message: internal::UpdateNode) -> Planned<()> {

@@ -174,6 +174,11 @@ impl Machine {
         self.0.store(url)
     }
 
+    /// Shares a store with another machine.
+    pub fn add_store(&self, url: &str, store: Arc<MemoryObjects>) {
+        self.0.stores.lock().insert(url.to_owned(), store);
+    }
+
     /// The URLs of all stores that a host has opened.
     pub fn opened_stores(&self) -> Vec<String> {
         self.0.stores.lock().keys().cloned().collect()

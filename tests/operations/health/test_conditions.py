@@ -85,6 +85,32 @@ def test_two_survivors_take_over_and_the_operator_chooses_one(lab):
     cluster.ok(f"put {COLLECTION} owner 3")
 
 
+@proves("cluster_is_copy", "copy_detected")
+def test_an_old_copy_of_a_node_runs_while_the_original_is_off(lab):
+    cluster = lab.cluster()
+    [node] = cluster.nodes
+    cluster.ok("namespace set prod --file-store", cluster.directory / "files")
+    node.stop()
+    old = shutil.copytree(node.data, cluster.directory / "old")
+    node.start()
+    cluster.put_file(MIB)
+    node.stop()
+    original = node.data.rename(cluster.directory / "original")
+    old.rename(node.data)
+    node.start()
+    begins(cluster, "cluster_is_copy")
+
+    node.stop()
+    shutil.rmtree(node.data)
+    original.rename(node.data)
+    node.start()
+    ends(cluster, "cluster_is_copy")
+    begins(cluster, "copy_detected")
+    cluster.ok(f"get {COLLECTION} file --output copy")
+    cluster.ok("cluster dismiss-copies")
+    ends(cluster, "copy_detected")
+
+
 @proves("transfer_stalled")
 def test_a_new_node_behind_a_blocked_bulk_port_gets_no_snapshot(lab):
     cluster = lab.cluster()

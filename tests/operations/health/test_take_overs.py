@@ -63,6 +63,10 @@ def test_an_old_node_is_stopped_at_the_address_of_a_new_member(lab):
     assert (reused.data / "REPLACED").exists()
 
 
+def take_overs_in(store):
+    return [marker for marker in store.glob("epochs/*/*") if marker.name.isdigit()]
+
+
 def test_a_take_over_is_corrected_from_its_backup(lab):
     cluster = lab.cluster()
     [node] = cluster.nodes
@@ -72,7 +76,7 @@ def test_a_take_over_is_corrected_from_its_backup(lab):
     cluster.ok("cluster recover --take-over --data", node.data)
     node.start()
     cluster.ok("backup create", store)
-    wait_for("the marker", lambda: list(store.glob("epochs/*/*")))
+    wait_for("the marker", lambda: take_overs_in(store))
     node.stop()
     shutil.rmtree(node.data)
     flags = node.address_flags
@@ -80,21 +84,21 @@ def test_a_take_over_is_corrected_from_its_backup(lab):
     assert "has taken over already" in second_operator.stderr
     cluster.ok(f"init --take-over --force --at {before} --key-file backup.key --from", store, "--data", node.data, *flags)
     node.start()
-    wait_for("the second marker", lambda: len(list(store.glob("epochs/*/*"))) == 2)
+    wait_for("the second marker", lambda: len(take_overs_in(store)) == 2)
     cluster.ok(f"put {COLLECTION} k 2")
 
 
 def test_the_marker_of_an_unknown_take_over_needs_force(lab):
     cluster = lab.cluster()
     [node] = cluster.nodes
-    markers = cluster.schedule_backups() / "epochs" / cluster.json("status")["cluster_id"]
+    store = cluster.schedule_backups()
+    markers = store / "epochs" / cluster.json("status")["cluster_id"]
     node.stop()
-    markers.mkdir(parents=True)
     (markers / "77").touch()
     assert "in epoch 77" in cluster.run("cluster recover --take-over --data", node.data).stderr
     assert "epoch 77" in cluster.ok("cluster recover --take-over --force --data", node.data)
     node.start()
-    wait_for("the second marker", lambda: len(list(markers.iterdir())) == 2)
+    wait_for("the second marker", lambda: len(take_overs_in(store)) == 2)
     cluster.ok(f"put {COLLECTION} k 1")
 
 

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use ratoon_api::fault::{self, Point};
-use ratoon_api::objects::{Listing, PutMode};
+use ratoon_api::objects::Listing;
 use ratoon_jobs::host::Place;
-use ratoon_jobs::host::epochs::{EPOCHS, marked_epochs, record_rivals};
+use ratoon_jobs::host::markers::{Access, SharedStore};
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::HoldPacks;
-use ratoon_model::types::{Code, Failure, FileCommand, UnixTime};
+use ratoon_model::types::{Failure, FileCommand, UnixTime};
 use ratoon_store::read;
 
 use crate::replica::Packs;
@@ -22,29 +22,32 @@ const LOST_PACKS_KEPT: Duration = Duration::from_hours(7 * 24);
 pub struct Cleaner {
     packs: Packs,
     place: Place,
+    /// Only for an object store, which a copy of this cluster may use too.
+    shared: Option<SharedStore>,
     listing: Listing,
     has_ended: bool,
 }
 
 impl Cleaner {
     pub async fn of_disk(packs: &Packs) -> Result<Cleaner, Failure> {
-        Cleaner::of(packs, Place::Node(packs.host.id())).await
+        Cleaner::of(packs, Place::Node(packs.host.id()), None).await
     }
 
-    /// Begins a pass over an object store, and claims the store for this epoch (see `claim_store`).
-    /// Returns `None` if nothing may be deleted there yet.
+    /// Begins a pass over an object store. Returns `None` if nothing may be deleted there yet.
     pub async fn of_store(packs: &Packs, url: &str) -> Result<Option<Cleaner>, Failure> {
-        let place = packs.store_place(url)?;
-        claim_store(packs, &place).await?;
         if keeps_lost_packs(packs) {
             return Ok(None);
         }
-        Cleaner::of(packs, place).await.map(Some)
+        Cleaner::of(packs, packs.store_place(url)?, Some(packs.shared(url)?)).await.map(Some)
     }
 
-    async fn of(packs: &Packs, place: Place) -> Result<Cleaner, Failure> {
+    async fn of(
+        packs: &Packs,
+        place: Place,
+        shared: Option<SharedStore>,
+    ) -> Result<Cleaner, Failure> {
         let listing = packs.objects(&place)?.scan("").await?;
-        Ok(Cleaner { packs: packs.clone(), place, listing, has_ended: false })
+        Ok(Cleaner { packs: packs.clone(), place, shared, listing, has_ended: false })
     }
 
     pub fn has_ended(&self) -> bool {
@@ -58,7 +61,7 @@ impl Cleaner {
         let names: Result<Vec<_>, _> = self.listing.by_ref().take(count).try_collect().await;
         self.has_ended = !names.as_ref().is_ok_and(|names| names.len() == count);
         let found = names?.iter().filter_map(|name| PackId::from_name(name)).collect();
-        delete_unused(&self.packs, &self.place, found).await
+        delete_unused(self, found).await
     }
 }
 
@@ -73,30 +76,9 @@ fn keeps_lost_packs(packs: &Packs) -> bool {
         .is_some_and(|take_over| now < UnixTime::from_millis(take_over.unix_ms) + LOST_PACKS_KEPT)
 }
 
-/// Claims a store for this cluster's epoch, and fails if the store has the marker of a later epoch.
-/// A cluster deletes the packs that it does not know, so only the newest epoch may delete in a
-/// store. Each takeover therefore leaves a marker there.
-async fn claim_store(packs: &Packs, place: &Place) -> Result<(), Failure> {
-    let objects = packs.objects(place)?;
-    let own = packs.host.register().keyring.epoch();
-    let epochs = marked_epochs(&*objects, EPOCHS).await?;
-    // The packs of a rival have no rows here, and the operator may choose that side.
-    record_rivals(&packs.host, &epochs).await?;
-    packs.host.register().keyring.require_no_rival()?;
-    match epochs.into_iter().max().unwrap_or(0) {
-        newest if newest > own => {
-            let message = format!("the cluster of epoch {newest} has taken over the packs");
-            Err(Failure::new(Code::WrongCluster, message).hint("stop all nodes of this one"))
-        }
-        newest if newest < own => {
-            objects.put(&format!("{EPOCHS}/{own}"), Vec::new(), PutMode::Overwrite).await
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Deletes each pack in `found` that has no row and whose deadline has passed.
-async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Result<(), Failure> {
+async fn delete_unused(cleaner: &mut Cleaner, found: Vec<PackId>) -> Result<(), Failure> {
+    let Cleaner { packs, place, shared, .. } = cleaner;
     let host = &packs.host;
     let view = host.state()?;
     let applied_at = read::time(&*view)?.monotonic;
@@ -118,9 +100,12 @@ async fn delete_unused(packs: &Packs, place: &Place, found: Vec<PackId>) -> Resu
     }
     drop(view);
 
-    // A listing may take days, and another cluster may have taken over since it began.
-    if matches!(place, Place::Store(_)) && !unused.is_empty() {
-        claim_store(packs, place).await?;
+    // A listing may take days, so each page needs its own proof that no other history has these packs.
+    if let Some(shared) = shared
+        && !unused.is_empty()
+        && shared.claim().await? == Access::AppendOnly
+    {
+        return Ok(());
     }
 
     // If this node's state may be corrupt, a missing row proves nothing.

@@ -319,8 +319,7 @@ impl Upkeep {
         if self.store.is_none()
             && let Some(url) = self.stores.pop()
         {
-            // Until this cluster has claimed the store, a cluster of an earlier epoch may delete
-            // its packs. So after a failure, the next round follows immediately.
+            // After a failure, the next round follows immediately.
             let opened = Cleaner::of_store(&self.packs, &url).await;
             self.store = opened.inspect_err(|_| self.stores_due = ClusterTime::ZERO)?;
         }

@@ -11,8 +11,7 @@ use ratoon_jobs::host::FileOptions;
 use ratoon_model::kv::View;
 use ratoon_model::limits::CHUNKS_PER_CALL_MAX;
 use ratoon_model::pack::PackId;
-use ratoon_model::proto::internal::v1::AddChunks;
-use ratoon_model::types::{ClusterTime, CommitTime, Failure, FileCommand};
+use ratoon_model::types::{ClusterTime, CommitTime, Failure};
 use ratoon_store::Features;
 use ratoon_store::error::StateError;
 
@@ -201,10 +200,7 @@ impl Repacker {
         let mut seen = BTreeSet::new();
         chunks.retain(|chunk| seen.insert(chunk.reference.digest.clone()));
         if !chunks.is_empty() {
-            let pack = Some(self.packs.write_pack(store, chunks).await?);
-            self.packs
-                .commit(FileCommand::Add(AddChunks { pack, replaces, ..AddChunks::default() }))
-                .await?;
+            self.packs.replace_packs(store, chunks, replaces).await?;
         }
         result
     }

@@ -30,8 +30,9 @@ use ratoon_model::limits::{
 use ratoon_model::proto::internal::v1::Epoch;
 use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
 use ratoon_model::types::{
-    CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure, NAME_BYTES_MAX, Name,
-    Revision, Scope, SettingsChange, UnixTime, validate_content_type, validate_key, validate_value,
+    Capability, CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure,
+    NAME_BYTES_MAX, Name, Revision, Scope, SettingsChange, UnixTime, validate_content_type,
+    validate_key, validate_value,
 };
 use ratoon_store::catalog;
 use ratoon_store::collections::clones;
@@ -135,7 +136,14 @@ pub(super) fn receive(
     page: &Bytes,
     age: Duration,
 ) -> Result<(), RequestError> {
-    let page: Page = decode_bounded("page", page.clone())?;
+    let mut page: Page = decode_bounded("page", page.clone())?;
+    if !tx.state.has(Capability::Incarnations) {
+        // The nodes of an earlier release drop this field.
+        for cursor in page.cursor.iter_mut().chain(&mut page.previous) {
+            cursor.incarnation = 0;
+        }
+    }
+
     // Every page has the hash of the catalog, but most omit the catalog itself.
     let has_catalog = page.catalog_hash == catalog_hash(&page.catalog);
     validate(scope, &page, has_catalog)?;

@@ -37,6 +37,7 @@ use ratoon_model::types::{
     ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Permission,
     RegisteredClient, Scope, SetSlot,
 };
+use ratoon_store::cluster::incarnations;
 use ratoon_store::error::RequestError;
 use ratoon_store::read::ScanBudget;
 use ratoon_store::read::lookup::Value;
@@ -303,6 +304,9 @@ pub fn read_pushed_pages(
         return Ok(vec![Page { lineage, ..Page::default() }]);
     }
 
+    if let Some(cursor) = &request.cursor {
+        require_own_history(view, cursor)?;
+    }
     let mut pages = match hold {
         Some(hold) => {
             Replay { view, scope: source.scope, hold, header: source.header }.read(request)?
@@ -314,11 +318,40 @@ pub fn read_pushed_pages(
         }
     };
 
+    name_incarnations(view, &mut pages)?;
     pages[0].lineage = lineage;
     if pages[0].catalog_hash != request.catalog_hash {
         pages[0].catalog = catalog;
     }
     Ok(pages)
+}
+
+/// Fails if the cursor was read from another history of this cluster: from a copy, or before a
+/// rollback. What a takeover has lost is no such case, because the pages report it.
+fn require_own_history(view: &dyn View, cursor: &FeedCursor) -> Result<(), RequestError> {
+    let is_comparable = cursor.incarnation != 0
+        && cursor.epoch <= gaps::current(view)?
+        && gaps::gap_at(view, cursor.read_at())?.is_none();
+    if !is_comparable || incarnations::newest_at(view, cursor.min_index)? == cursor.incarnation {
+        return Ok(());
+    }
+    let message = "the source runs from a copy or an old state of its disks, and lacks changes that \
+                   the target has received";
+    let hint = "if the source is a copy, stop it; otherwise decide which side is right: see \
+                docs/guides/mirrors.md";
+    Err(Failure::new(Code::Diverged, message).hint(hint).into())
+}
+
+/// Adds to each new cursor what `require_own_history` will check.
+fn name_incarnations(view: &dyn View, pages: &mut [Page]) -> Result<(), RequestError> {
+    for (position, page) in pages.iter_mut().enumerate() {
+        // The first page continues the receiver's own cursor.
+        let previous = page.previous.iter_mut().filter(|_| position > 0);
+        for cursor in page.cursor.iter_mut().chain(previous) {
+            cursor.incarnation = incarnations::newest_at(view, cursor.min_index)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether this former source already mirrors the receiver. Fails if it mirrors another cluster.

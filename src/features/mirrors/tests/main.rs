@@ -3,6 +3,7 @@
 
 mod failures;
 mod idle;
+mod old_disks;
 mod pushed_mirrors;
 mod reports;
 mod sites;
@@ -105,8 +106,7 @@ impl Replications for Cluster {
     }
 
     fn warnings(&self) -> String {
-        let host = self.host();
-        let mut conditions = host.conditions(&self.machine.run(host.status()));
+        let mut conditions = self.health_conditions();
         conditions.retain(|condition| condition.severity() > Severity::Notice);
         conditions.into_iter().map(|condition| condition.code).collect::<Vec<_>>().join(" ")
     }

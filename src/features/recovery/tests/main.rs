@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod archives;
+mod copies;
 mod lost_time;
 mod rivals;
 
