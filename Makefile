@@ -89,6 +89,7 @@ book: ## Build the documentation as a site with search, and check its links.
 # ---- Tests
 
 test: prepare ## Run the fast unit tests, and each feature once on real nodes. Or any by name: ARGS=locks.
+	@.ci/prepare tests
 	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) --lib --test in_memory --test integration \
 	  $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
@@ -138,6 +139,20 @@ simulation: prepare ## Simulate SEEDS=100 worlds. Arguments: ARGS='--seed 7 --tr
 chaos: binary $(if $(filter failpoints upgrade,$(ARGS)),faulty) ## Run a chaos scenario on real nodes: ARGS='kills --duration 3m', or ARGS=--list.
 	$(BUILD) --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" $(or $(ARGS),cuts --duration 30s)
+
+# The commit of 0.5.0. It is built from its own tree, with its own Makefile.
+PREVIOUS_RELEASE := 689a9f4b
+PREVIOUS = $(TARGET)/previous/$(PREVIOUS_RELEASE)
+FROM ?= $(PREVIOUS)/target/$(DIRECTORY)/ratoon
+
+upgrade-test: binary $(if $(filter file,$(origin FROM)),previous-release) ## Upgrade a cluster under faults from the previous release, or from the binary FROM=PATH.
+	$(BUILD) --bin ratoon-chaos
+	"$(BIN)/ratoon-chaos" upgrade --upgrade-from "$(FROM)" $(ARGS)
+
+previous-release:
+	mkdir -p "$(PREVIOUS)"
+	git archive $(PREVIOUS_RELEASE) | tar --extract --directory "$(PREVIOUS)"
+	$(MAKE) --directory "$(PREVIOUS)" binary PROFILE=$(PROFILE) CARGO_TARGET_DIR="$(PREVIOUS)/target"
 
 # A separate build, so that only this binary has failpoints.
 faulty: prepare

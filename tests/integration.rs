@@ -5,6 +5,7 @@ mod cluster;
 mod data;
 mod docs;
 mod durability;
+mod formats;
 mod interfaces;
 mod operations;
 mod replication;

@@ -20,12 +20,16 @@ use scenarios::{AUDITED, SCRIPTS, Script, Selection};
 /// The build with failpoints, and with a feature level above that of `ratoon`.
 const FAULTY: &str = "ratoon-faulty";
 
+/// The name under which the binary of `--upgrade-from` is linked.
+const PREVIOUS: &str = "ratoon-previous";
+
 const EXAMPLES: &str = "\
 Examples:
   ratoon-chaos --list
   ratoon-chaos demo --picture demo.svg
   ratoon-chaos cuts --duration 30s --seed 7
   ratoon-chaos failpoints --only install.
+  ratoon-chaos upgrade --upgrade-from /usr/bin/ratoon
 
 Exit codes: 0 passed, 1 a check failed, 2 usage error, 70 the run itself failed, 130 interrupted.";
 
@@ -55,6 +59,9 @@ struct Arguments {
     /// The `ratoon` binary to test [default: the one next to this binary].
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// For `upgrade`: start with this binary of the previous release, and upgrade to the one under test.
+    #[arg(long, value_name = "PATH")]
+    upgrade_from: Option<PathBuf>,
     /// Keep data and logs even if the run passes.
     #[arg(long)]
     keep_data: bool,
@@ -104,9 +111,14 @@ async fn execute(arguments: Arguments) -> Result<ExitCode> {
     };
 
     let programs = TemporaryDirectory::new()?;
+    let mut program = link_programs(arguments.program.as_deref(), programs.path())?;
+    if let Some(previous) = &arguments.upgrade_from {
+        anyhow::ensure!(name == "upgrade", "--upgrade-from is only for the scenario `upgrade`");
+        program = link_previous(previous, &program)?;
+    }
     let options = RunOptions {
         seed: arguments.seed,
-        program: link_programs(arguments.program.as_deref(), programs.path())?,
+        program,
         keep: arguments.keep_data,
         workload: Vec::new(),
     };
@@ -155,6 +167,22 @@ fn link_programs(given: Option<&Path>, directory: &Path) -> Result<PathBuf> {
         own_program(&this.with_file_name(FAULTY), directory)?;
     }
     own_program(program, directory)
+}
+
+/// Puts the binary of the previous release beside `program`, and returns its path there.
+fn link_previous(previous: &Path, program: &Path) -> Result<PathBuf> {
+    let copy = program.with_file_name(PREVIOUS);
+    std::fs::copy(previous, &copy).with_context(|| format!("copy {}", previous.display()))?;
+    std::fs::rename(program, program.with_file_name("ratoon"))?;
+    Ok(copy)
+}
+
+/// The binary to which a cluster of `program` is upgraded.
+fn successor_of(program: &Path) -> Result<PathBuf> {
+    if program.ends_with(PREVIOUS) {
+        return Ok(program.with_file_name("ratoon"));
+    }
+    faulty_beside(program)
 }
 
 /// The path of [`FAULTY`], for a run that tests `program`.

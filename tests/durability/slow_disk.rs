@@ -1,9 +1,8 @@
 //! A slow disk widens the gaps between the steps of a change, and background jobs run in them.
 
 use std::fs;
-use std::process::Command;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, preload_faults};
 
 /// Longer than the interval at which a node looks for lost files.
 const DELAY_MS: u64 = 3_000;
@@ -11,19 +10,10 @@ const DELAY_MS: u64 = 3_000;
 /// The environment of a node whose first fsync of `file` is slow.
 fn slow_fsync(cluster: &Cluster, file: &str) -> Vec<(String, String)> {
     let directory = cluster.directory();
-    let library = directory.join("faults.so");
-    let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-pthread", "../../tests/support/faults.c", "-ldl", "-o"])
-        .arg(&library)
-        .status();
-    assert!(compiled.expect("cc starts").success());
     fs::write(directory.join("sync_ms"), DELAY_MS.to_string()).unwrap();
-
-    vec![
-        ("LD_PRELOAD".to_owned(), library.display().to_string()),
-        ("FAULTS_DIRECTORY".to_owned(), directory.display().to_string()),
-        ("FAULTS_SLOW_FILE".to_owned(), file.to_owned()),
-    ]
+    let mut environment = preload_faults(directory);
+    environment.push(("FAULTS_SLOW_FILE".to_owned(), file.to_owned()));
+    environment
 }
 
 #[test]

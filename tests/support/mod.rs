@@ -270,6 +270,20 @@ impl Drop for Cluster {
     }
 }
 
+/// Builds `faults.c`. Returns the environment of a process that reads its faults from `directory`.
+pub fn preload_faults(directory: &Path) -> Vec<(String, String)> {
+    let library = directory.join("faults.so");
+    let compiled = std::process::Command::new("cc")
+        .args(["-shared", "-fPIC", "-pthread", "../../tests/support/faults.c", "-ldl", "-o"])
+        .arg(&library)
+        .status();
+    assert!(compiled.expect("cc starts").success());
+    vec![
+        ("LD_PRELOAD".to_owned(), library.display().to_string()),
+        ("FAULTS_DIRECTORY".to_owned(), directory.display().to_string()),
+    ]
+}
+
 /// The binary under test, as a hard link in the cluster's directory, so that a build that runs
 /// concurrently does not replace it. The variable `RATOON_TEST_BINARY` selects another binary, for
 /// example a release build.

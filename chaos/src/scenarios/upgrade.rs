@@ -1,8 +1,9 @@
 //! Rolling upgrade: a cluster is upgraded one node at a time, rolled back, upgraded again, and
 //! finalized. Faults hit it while its releases are mixed, and nodes of the other release join.
 //!
-//! The old release is the binary under test. The new one is the test build, which supports one more
-//! feature level.
+//! With `--upgrade-from`, the old release is that binary, and the new one is the binary under test.
+//! Otherwise the old release is the binary under test, and the new one is the test build, which
+//! supports one more feature level.
 
 use std::path::{Path, PathBuf};
 
@@ -29,7 +30,7 @@ struct Upgrade<'a> {
 
 pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     let old = cluster.launcher.program.clone();
-    let new = crate::faulty_beside(&old)?;
+    let new = crate::successor_of(&old)?;
     cluster.monitor.expect_packs();
     cluster.client().create_collection(&FILES.parse()?).await?;
     let mut upgrade = Upgrade { cluster, files: Vec::new() };
