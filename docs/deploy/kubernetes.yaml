@@ -53,7 +53,7 @@ spec:
             matchLabels: {ratoon-client: "true"}
       ports:
         - {port: 7402}
-    # Metrics need no access token. Kubelet probes bypass every policy.
+    # Metrics without names need no access token. Kubelet probes bypass every policy.
     - from:
         - namespaceSelector:
             matchLabels: {ratoon-monitoring: "true"}
@@ -126,7 +126,7 @@ spec:
             - {name: RATOON_ADVERTISE_RAFT, value: "$(POD).$(DOMAIN):7400"}
             - {name: RATOON_ADVERTISE_BULK, value: "$(POD).$(DOMAIN):7401"}
             - {name: RATOON_ADVERTISE_API, value: "$(POD).$(DOMAIN):7402"}
-            # List every pod: if all listed pods are empty, they bootstrap a new cluster.
+            # Only listed pods can join. If all are empty, they bootstrap a new cluster.
             - name: RATOON_BOOTSTRAP_PEERS
               value: "ratoon-0.$(DOMAIN):7402,ratoon-1.$(DOMAIN):7402,ratoon-2.$(DOMAIN):7402"
             - {name: RATOON_BOOTSTRAP_SECRET_FILE, value: /run/secrets/ratoon/secret}

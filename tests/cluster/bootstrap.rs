@@ -78,3 +78,13 @@ fn a_profile_can_be_printed_and_then_leaves_no_copy() {
     assert_eq!(outcome.code, Some(0), "{}", outcome.stdout);
     assert_eq!(outcome.stdout.matches("alice").count(), 1, "{}", outcome.stdout);
 }
+
+#[test]
+fn a_machine_that_the_list_of_peers_lacks_does_not_join() {
+    let mut cluster = machines();
+    let unlisted = cluster.add();
+    cluster.node_mut(unlisted).settings = cluster.node(1).settings.clone();
+    cluster.launch(unlisted);
+    let exit = cluster.wait_for_exit(unlisted);
+    assert!(exit.log.contains("bootstrap.peers does not list this machine"), "{exit}");
+}

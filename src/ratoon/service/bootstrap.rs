@@ -7,7 +7,8 @@
 //! - It is the first of the list, and *all* others prove that they have no data either. It then
 //!   creates the cluster.
 //!
-//! An unreachable peer never leads to a new cluster: it may have the data of an old one.
+//! An unreachable peer never leads to a new cluster: it may have the data of an old one. For the same
+//! reason, a machine that is not in the list does not join: the others would never ask it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -47,6 +48,7 @@ enum Peer {
 /// Waits until the machine can join or create a cluster. `config.data` must have no identity.
 pub async fn find_place(config: &Config, logger: &Logger) -> Result<Place, Failure> {
     let secret = BootstrapSecret::read(Path::new(&config.bootstrap.secret_file))?;
+    require_listed(config)?;
     require_empty(config)?;
     let address = config.listen.api;
     let own = &config.advertise.api;
@@ -58,6 +60,18 @@ pub async fn find_place(config: &Config, logger: &Logger) -> Result<Place, Failu
         never = secret.announce_emptiness(listener, Machine::among(&peers, own)) => match never {},
         place = ask_until_placed(&secret, own, &peers, logger) => Ok(place),
     }
+}
+
+fn require_listed(config: &Config) -> Result<(), Failure> {
+    let own = &config.advertise.api;
+    if config.bootstrap.peers().any(|peer| peer == own) {
+        return Ok(());
+    }
+    let message = format!("bootstrap.peers does not list this machine, {own}");
+    Err(Failure::new(Code::InvalidArgument, message).hint(
+        "add it on all machines; otherwise the listed ones would create a second cluster if they \
+         lost their data",
+    ))
 }
 
 /// Fails if the data directory has a state. A machine that has only lost its identity must neither
