@@ -61,6 +61,7 @@ impl Workload {
         let log = File::create(&output)?;
 
         let mut command = tokio::process::Command::from(cluster.launcher.other_command(program));
+        ratoon_cli::child::restore_umask(command.as_std_mut());
         command.args(arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.env("RATOON_URL", &urls[0]).env("RATOON_URLS", urls.join(","));
         command.env("RATOON_TOKEN", token).env("RATOON_CHAOS_DONE", &done);

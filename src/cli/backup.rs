@@ -219,7 +219,7 @@ async fn request(
         return Err(failure_from_proto(failure).into());
     }
     let before = before.unwrap_or_default();
-    if let lost @ 1.. = progress.lost_objects - before.lost_objects {
+    if let lost @ 1.. = progress.lost_objects.saturating_sub(before.lost_objects) {
         context.output.note(&format!(
             "{url} had lost {lost} objects. The backup is whole again, but earlier restore points \
              may be gone"

@@ -136,7 +136,7 @@ pub async fn run(context: &Context, arguments: Arguments, mode: Mode) -> Result<
                 context,
                 profile.as_deref(),
                 &collection.into(),
-                first_index - 1,
+                first_index.saturating_sub(1),
                 keys,
             )
         };

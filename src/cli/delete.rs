@@ -120,7 +120,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
                 context,
                 cluster,
                 &name.into(),
-                index - 1,
+                index.saturating_sub(1),
                 Keys::One(&write.key),
             );
             let shown = format!("deleted {} in {name}", text::escape(&write.key));
@@ -139,7 +139,7 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             };
 
             // The deletion is done, so the command must not fail now.
-            let count = count(&client, &range, Revision::Index(index - 1)).await.ok();
+            let count = count(&client, &range, Revision::Index(index.saturating_sub(1))).await.ok();
             let records =
                 count.as_ref().filter(|count| count.is_complete).map(|count| count.records);
             let count = count.map_or("the range".to_owned(), |count| count.to_string());
@@ -174,9 +174,9 @@ pub async fn count(
     let mut pages = client.scan_pages(&collection, options);
 
     let began = Instant::now();
-    let mut records = 0;
+    let mut records = 0_u64;
     while let Some(page) = pages.next(u64::MAX).await? {
-        records += page.count;
+        records = records.saturating_add(page.count);
         if began.elapsed() > COUNTING_MAX && !page.cursor.is_empty() {
             return Ok(Count { records, is_complete: false });
         }

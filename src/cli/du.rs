@@ -64,8 +64,9 @@ fn usage_text(usage: &v1::Usage, top: usize) -> String {
             "HISTORY KEPT FOR",
             usage.collections.iter().take(top).map(collection_row).collect(),
         );
-        if let more @ 1.. =
-            usage.collections.len().saturating_sub(top) as u64 + usage.omitted_collections
+        if let more @ 1.. = usage
+            .omitted_collections
+            .saturating_add(usage.collections.len().saturating_sub(top) as u64)
         {
             collections += &format!("\nand {}", text::counted(more, "smaller collection"));
         }
@@ -102,7 +103,7 @@ fn collection_row(found: &v1::CollectionUsage) -> Vec<String> {
 
 fn node_text(node: &v1::NodeUsage, namespaces: &[v1::NamespaceUsage]) -> String {
     let sum = |of: fn(UsedBytes) -> u64| {
-        namespaces.iter().flat_map(|found| found.used).map(of).sum::<u64>()
+        namespaces.iter().flat_map(|found| found.used).map(of).fold(0, u64::saturating_add)
     };
     let sizes = [
         ("collections", sum(|used| used.own_bytes)),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::io::Write;
 use std::path::Path;
 use std::pin::pin;
 
@@ -14,15 +15,16 @@ use super::context::Context;
 use super::failure::CliError;
 use super::format::Format;
 use super::location::{self, Location};
+use super::output::{ContentWriter, output_error};
 use super::{download, export, parse, record_json, text};
 use ratoon_api::types::Record;
 use ratoon_client::Client;
 
 const EXAMPLES: &str = "\
-One key: prints the value or file unchanged. Several keys: one line each, in the order of the keys:
-key, tab, value, with unprintable bytes as \\xNN. Every command accepts a key in this form, in
-single quotes. With --json, each record is a document, which has the size, checksums and metadata of
-a file instead of its content.
+One key: prints the value or file unchanged, except that a terminal gets unprintable bytes as \\xNN.
+Several keys: one line each, in the order of the keys: key, tab, value, with unprintable bytes as
+\\xNN. Every command accepts a key in this form, in single quotes. With --json, each record is a
+document, which has the size, checksums and metadata of a file instead of its content.
 
 The file or object of --output appears when it is complete, and replaces an existing one. The same
 command resumes an interrupted download to a local file.
@@ -127,8 +129,9 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
             path.display().to_string()
         }
         _ => {
+            let mut stdout = ContentWriter::stdout();
             while let Some(data) = content.next().await? {
-                context.output.bytes(&data)?;
+                stdout.write_all(&data).and_then(|()| stdout.flush()).map_err(output_error)?;
             }
             return Ok(());
         }

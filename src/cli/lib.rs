@@ -10,6 +10,7 @@ mod arguments;
 pub mod backup;
 mod ca;
 mod channels;
+pub mod child;
 mod client;
 mod client_key;
 mod clock;
@@ -120,8 +121,7 @@ const FALSE: [&str; 7] = ["", "0", "f", "false", "n", "no", "off"];
 /// A panic in any thread aborts the process with the exit code for a defect, unless it is contained
 /// in a request; see `ratoon_api::panics`. Acknowledged data is already on disk.
 pub fn main(runner: Runner) -> ! {
-    // Data, exports and profiles are private, also inside a directory that others can read.
-    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    child::keep_own_files_private();
     std::panic::set_hook(Box::new(|panic| {
         if ratoon_api::panics::is_contained(panic) {
             return;
@@ -258,8 +258,16 @@ fn refuse(arguments: &[OsString], error: &clap::Error) -> u8 {
         Output::new(json).error(&usage_report(error));
         return EXIT_USAGE;
     }
+    // Clap quotes the argument that it refuses.
+    let text = error.to_string();
+    let shown = ratoon_api::types::without_url_secrets(&text);
+    let printed = if error.use_stderr() && shown != text {
+        write!(std::io::stderr(), "{shown}")
+    } else {
+        error.print()
+    };
     // If the text cannot be printed, the exit code remains.
-    let _ignored = error.print();
+    drop(printed);
     if error.use_stderr() { EXIT_USAGE } else { EXIT_DONE }
 }
 

@@ -185,6 +185,7 @@ impl Process {
     fn start(words: &[OsString], fence: u64) -> io::Result<Process> {
         let mut command = tokio::process::Command::new(&words[0]);
         command.args(&words[1..]).env(FENCE_VARIABLE, fence.to_string());
+        crate::child::restore_umask(command.as_std_mut());
 
         // A process outside the foreground group cannot read from the terminal.
         let is_group = !io::stdin().is_terminal();

@@ -215,7 +215,7 @@ pub async fn run(context: &Context, verb: Verb) -> Result<(), CliError> {
              the last {}\n{source} accepts writes until {fenced}",
             replication.source_index,
             text::time(replication.source_unix_ms),
-            text::seconds(before.age_ms.next_multiple_of(1000)),
+            text::seconds(before.age_ms),
         ),
         ReplicationAction::Verify => {
             let repaired =
@@ -550,4 +550,46 @@ fn require_droppable(replication: &v1::Replication, force: bool) -> Result<(), C
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use prost::encoding::{WireType, encode_key, encode_varint};
+
+    use super::*;
+
+    /// A message in which every number has this value, whichever fields it has.
+    fn filled<M: Message + Default>(number: u64) -> M {
+        let mut message = M::default();
+        for field in 1..100 {
+            let mut encoded = Vec::new();
+            encode_key(field, WireType::Varint, &mut encoded);
+            encode_varint(number, &mut encoded);
+            // A field of another type refuses it.
+            let _refused = message.merge(&encoded[..]);
+        }
+        message
+    }
+
+    #[test]
+    fn mirrors_are_listed_whatever_numbers_the_other_cluster_states() {
+        for number in [0, 1, i64::MAX as u64, u64::MAX - 999, u64::MAX] {
+            let replication = v1::Replication {
+                scope: "shop/sales".into(),
+                received: Some(filled(number)),
+                awaited: Some(filled(number)),
+                ..filled(number)
+            };
+            assert_eq!(replication.lag_ms, Some(number));
+            let scope = "shop/sales".into();
+            let watch = v1::NamedWatch { scope, mirror: Some(filled(number)), ..filled(number) };
+            for table in [replications_table(&[replication]), remote_mirrors_table(&[watch])] {
+                assert!(
+                    table.contains("shop/sales") && table.contains(&lag_text(number)),
+                    "{table}"
+                );
+            }
+        }
+    }
 }

@@ -2,13 +2,14 @@
 //! dies by SIGPIPE, unless it only confirms a change.
 //!
 //! Much of the output was written by other clients or clusters. So all text is escaped here, and cannot
-//! control the terminal. Only `bytes` prints its argument as it is.
+//! control the terminal. The content of records goes through `ContentWriter`.
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 
 use prost::Name;
 use ratoon_api::rpc::Json;
+use ratoon_api::types::without_url_secrets;
 use serde_json::{Value, json};
 
 use super::failure::CliError;
@@ -84,7 +85,7 @@ impl Output {
         Cow::Owned(escaped)
     }
 
-    /// Prints content that the user has asked for byte by byte, or the CLI's own escape codes.
+    /// Prints what the CLI itself has made, such as escape codes, byte by byte.
     pub fn bytes(&self, bytes: &[u8]) -> Result<(), CliError> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(output_error)
@@ -93,11 +94,13 @@ impl Output {
     /// Prints a note to stderr, except with --json, where the document contains the information.
     pub fn note(&self, text: &str) {
         if !self.json {
-            self.stderr(text);
+            self.stderr(&without_url_secrets(text));
         }
     }
 
     pub fn error(&self, error: &CliError) {
+        let message = without_url_secrets(&error.message);
+        let error = CliError { message, ..error.clone() };
         if self.json {
             return self.stderr(&json!(error).to_string());
         }
@@ -123,6 +126,52 @@ impl Output {
             // If stderr is closed, only the exit code reports the error.
             let _ = writeln!(io::stderr().lock(), "{text}");
         });
+    }
+}
+
+/// Writes the content of records and files: unchanged to a pipe or a file, and escaped to a terminal.
+pub struct ContentWriter<W: Write> {
+    inner: W,
+    is_terminal: bool,
+    /// The first bytes of a character, which the next write may complete.
+    unfinished: Vec<u8>,
+}
+
+impl ContentWriter<io::Stdout> {
+    pub fn stdout() -> Self {
+        let inner = io::stdout();
+        ContentWriter { is_terminal: inner.is_terminal(), inner, unfinished: Vec::new() }
+    }
+}
+
+impl<W: Write> Write for ContentWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.is_terminal {
+            return self.inner.write(bytes);
+        }
+        let mut content = std::mem::take(&mut self.unfinished);
+        content.extend_from_slice(bytes);
+        let mut chunks = content.utf8_chunks().peekable();
+        while let Some(chunk) = chunks.next() {
+            self.inner.write_all(Output::new(false).escape(chunk.valid()).as_bytes())?;
+            if chunks.peek().is_some() {
+                self.inner.write_all(printable(chunk.invalid()).as_bytes())?;
+            } else {
+                self.unfinished = chunk.invalid().to_vec();
+            }
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+impl<W: Write> Drop for ContentWriter<W> {
+    fn drop(&mut self) {
+        // Only a terminal has a rest, and if that is gone, nobody misses it.
+        let _ignored = self.inner.write_all(printable(&self.unfinished).as_bytes());
     }
 }
 
@@ -180,5 +229,21 @@ mod tests {
         let escaped = Output::new(true).escape(&document);
         assert!(!escaped.contains(controls_terminal));
         assert_eq!(serde_json::from_str(&escaped).ok(), Some(json!(HOSTILE)));
+    }
+
+    #[test]
+    fn content_is_escaped_only_for_a_terminal_wherever_its_pieces_end() {
+        let content = [HOSTILE.as_bytes(), b"\x9b\xc3"].concat();
+        let escaped = format!("{}\\x9b\\xc3", Output::new(false).escape(HOSTILE));
+        for (is_terminal, expected) in [(false, &content[..]), (true, escaped.as_bytes())] {
+            for piece_bytes in 1..=content.len() {
+                let mut written = Vec::new();
+                let unfinished = Vec::new();
+                let mut writer = ContentWriter { inner: &mut written, is_terminal, unfinished };
+                assert!(content.chunks(piece_bytes).all(|piece| writer.write_all(piece).is_ok()));
+                drop(writer);
+                assert_eq!(written, expected, "pieces of {piece_bytes} bytes");
+            }
+        }
     }
 }

@@ -169,12 +169,12 @@ async fn print_level(
 }
 
 async fn count(context: &Context, pages: &mut Pages) -> Result<(), CliError> {
-    let mut records = 0;
-    let mut bytes = 0;
+    let mut records = 0_u64;
+    let mut bytes = 0_u64;
     let mut index = 0;
     while let Some(page) = pages.next(u64::MAX).await? {
-        records += page.count;
-        bytes += page.count_content_bytes;
+        records = records.saturating_add(page.count);
+        bytes = bytes.saturating_add(page.count_content_bytes);
         index = page.index;
     }
     let document = json!({"records": records, "bytes": bytes, "index": index});

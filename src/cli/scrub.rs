@@ -144,7 +144,7 @@ async fn await_repairs(
     loop {
         let status = client.status(false).await?;
         let findings = || status.nodes.iter().filter_map(|node| node.integrity.as_ref());
-        progress.set(findings().map(|it| it.rebuilt_bytes).sum());
+        progress.set(findings().map(|it| it.rebuilt_bytes).fold(0, u64::saturating_add));
         let mut transfers = status.nodes.iter().flat_map(|node| &node.transfers);
         if findings().any(|it| !it.corruption.is_empty() && it.repair_failure.is_empty())
             || transfers.any(|it| it.finished_unix_ms == 0 && it.bytes_per_second > 0)

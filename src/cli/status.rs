@@ -151,7 +151,7 @@ fn status_text(status: &v1::StatusResponse, has_all_channels: bool) -> String {
     };
     let mut lines = vec![format!("cluster  {}", status.cluster_id), format!("leader   {leader}")];
     lines.push(format!("health   {}", health::summary(&status.conditions)));
-    let files = status.files.as_ref().filter(|it| it.packs + it.store_packs > 0);
+    let files = status.files.as_ref().filter(|it| it.packs > 0 || it.store_packs > 0);
     lines.extend(files.map(|it| format!("files    {}", super::storage::summary(it))));
     lines.extend(status.scrub.iter().flat_map(super::scrub::summary));
     let tables = [

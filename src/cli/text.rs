@@ -29,7 +29,7 @@ pub fn rate(bytes_per_second: u64) -> String {
 
 /// Formats a duration in whole seconds: `1h2m3s`.
 pub fn seconds(milliseconds: u64) -> String {
-    duration(milliseconds.div_ceil(1000) * 1000)
+    duration(milliseconds.div_ceil(1000).saturating_mul(1000))
 }
 
 /// Formats a duration as flags accept it: `7d`.

@@ -159,7 +159,13 @@ pub async fn report_write(
     let history = history(client, &target.collection).await.ok();
     let scope = (&target.collection).into();
     let cluster = target.profile.as_deref();
-    let undo = UndoCommand::restore(context, cluster, &scope, written.version - 1, Keys::One(key));
+    let undo = UndoCommand::restore(
+        context,
+        cluster,
+        &scope,
+        written.version.saturating_sub(1),
+        Keys::One(key),
+    );
     report(context, document, text, history.map(|history| undo.within(history)))
 }
 

@@ -260,7 +260,7 @@ impl Scan {
     async fn next(&mut self) -> Result<Option<Record>, Failure> {
         loop {
             if let Some(record) = self.page.next() {
-                self.left = self.left.map(|left| left - 1);
+                self.left = self.left.map(|left| left.saturating_sub(1));
                 return Ok(Some(record));
             }
             match self.pages.next(self.left.unwrap_or(u64::MAX)).await? {

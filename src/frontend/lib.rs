@@ -42,12 +42,18 @@ pub struct Options {
     pub grpc: Endpoint,
     pub http: Endpoint,
     pub s3: Option<Endpoint>,
-    /// Whether a proxy terminates TLS, so that plain HTTP accepts access tokens from other
-    /// machines.
+    /// Whether a proxy terminates TLS, so that HTTP and S3 serve other machines without a
+    /// certificate.
     pub is_behind_tls_proxy: bool,
     /// Web pages of these origins may call HTTP and S3.
     pub cors_origins: Vec<String>,
     pub memory: MemoryPlan,
+}
+
+impl Options {
+    fn is_encrypted(&self, endpoint: &Endpoint) -> bool {
+        endpoint.tls.is_some() || self.is_behind_tls_proxy
+    }
 }
 
 pub struct Endpoint {
@@ -95,6 +101,7 @@ pub async fn serve(
         data_age_ms: Box::new(move || aged.data_age_ms()),
     });
     let http = Arc::new(http::Http::new(&options, handle.clone(), services));
+    let is_s3_encrypted = options.s3.as_ref().is_some_and(|s3| options.is_encrypted(s3));
     let transport = |kind, Endpoint { address, tls }, cors| Transport { kind, address, tls, cors };
 
     let for_grpc = transport(Protocol::Grpc, options.grpc, None);
@@ -106,8 +113,8 @@ pub async fn serve(
     if let Some(endpoint) = options.s3 {
         let for_s3 =
             transport(Protocol::S3, endpoint, cors(&options.cors_origins, tower_http::cors::Any));
-        let (_, serving_s3) =
-            listen(&pipeline, for_s3, Arc::new(s3::Server::new(handle)), &shutdown).await?;
+        let server = Arc::new(s3::Server::new(handle, is_s3_encrypted));
+        let (_, serving_s3) = listen(&pipeline, for_s3, server, &shutdown).await?;
         // S3 reads the state in the tasks of its connections, so they run on the threads that may block.
         serving.push(ratoon_node::spawn(serving_s3.map(Ok)).map(drop).boxed());
     }

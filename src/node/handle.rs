@@ -337,7 +337,7 @@ impl Handle {
     }
 
     /// All metrics in Prometheus text format.
-    pub fn metrics(&self) -> String {
+    pub fn metrics(&self, shows_names: bool) -> String {
         let leader_known = self.shared.published.borrow().raft_status.leader.is_some();
 
         // A node without a state has no replications and slots.
@@ -352,6 +352,7 @@ impl Handle {
         let (files, backups) = self.files_and_backups();
 
         metrics::render(&metrics::Sources {
+            shows_names,
             lost_log_lines: super::LOST_LOG_LINES.load(std::sync::atomic::Ordering::Relaxed),
             scrub: self.scrub_status().unwrap_or_default(),
             files,

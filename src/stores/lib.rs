@@ -18,7 +18,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
 use ratoon_api::objects::{Listing, Objects, PutMode};
-use ratoon_api::types::{Code, Failure, ShownDuration, causes};
+use ratoon_api::types::{Code, Failure, ShownDuration, causes, without_url_secrets};
 use tokio::sync::Mutex;
 
 pub use self::upload::Upload;
@@ -49,13 +49,9 @@ fn failed(url: &str, error: &Error) -> Failure {
         Error::AlreadyExists { .. } | Error::Precondition { .. } => Code::AlreadyExists,
         _ => Code::StoreFailed,
     };
-    // The query of a URL may contain a signature.
     let text = causes(error);
-    let words = text.split_whitespace().map(|word| match word.split_once('?') {
-        Some((address, _query)) if word.contains("://") => address,
-        _ => word,
-    });
-    let failure = Failure::new(code, format!("{url}: {}", words.collect::<Vec<_>>().join(" ")));
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let failure = Failure::new(code, without_url_secrets(&format!("{url}: {line}")));
     if FULL.iter().any(|sign| text.contains(sign)) {
         return failure.hint(
             "the store is full: enlarge it, or run `ratoon backup prune` with a shorter --keep",

@@ -3,5 +3,6 @@
 mod attacks;
 pub mod bad_input;
 pub mod keys;
+mod leaks;
 mod stolen_disk;
 mod tenants;

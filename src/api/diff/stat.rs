@@ -66,8 +66,9 @@ impl AddAssign for Counts {
         self.changed += more.changed;
         self.deleted += more.deleted;
         self.conflicts += more.conflicts;
-        self.from_bytes += more.from_bytes;
-        self.to_bytes += more.to_bytes;
+        // Another cluster may claim any size for a file.
+        self.from_bytes = self.from_bytes.saturating_add(more.from_bytes);
+        self.to_bytes = self.to_bytes.saturating_add(more.to_bytes);
     }
 }
 

@@ -49,7 +49,7 @@ pub use release::{
     from_earlier_release,
 };
 pub use scope::Scope;
-pub use shown::{ShownDuration, ShownSize, ShownTime};
+pub use shown::{ShownDuration, ShownSize, ShownTime, without_url_secrets};
 pub use status::REPAIR_COMPLETED;
 pub use store_url::validate_store_url;
 pub use subject::Subject;

@@ -1,4 +1,5 @@
-//! Times, durations and sizes as people read them. Commands accept the times and durations that are shown.
+//! Times, durations, sizes and URLs as people read them. Commands accept the times and durations that
+//! are shown. No value panics, because another cluster may have chosen it.
 
 use std::fmt;
 use std::time::Duration;
@@ -72,9 +73,50 @@ impl fmt::Display for ShownDuration {
     }
 }
 
+/// A text, such as an error, in which no URL has credentials or a query. A query may hold a signature.
+pub fn without_url_secrets(text: &str) -> String {
+    let mut shown = String::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once("://") {
+        let end = after.find(|c: char| c.is_whitespace() || "'\"`".contains(c));
+        let (url, later) = after.split_at(end.unwrap_or(after.len()));
+        let url = without_credentials(url);
+        let address = url.split_once('?').map_or(url, |(address, _query)| address);
+        shown.extend([before, "://", address]);
+        rest = later;
+    }
+    shown + rest
+}
+
+/// Takes a URL without its scheme. A URL parser would not do, because people paste secret keys
+/// without encoding their slashes.
+fn without_credentials(url: &str) -> &str {
+    let Some((before, after)) = url.rsplit_once('@') else { return url };
+    let Some((authority, _)) = before.split_once(['/', '?']) else { return after };
+    match authority.rsplit_once(':') {
+        Some((_, port)) if port.parse::<u16>().is_err() && !authority.ends_with(']') => after,
+        // The `@` is in the path or the query.
+        _ => authority.rfind('@').map_or(url, |at| &url[at + 1..]),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn urls_lose_their_credentials_and_their_queries_and_nothing_else() {
+        for (text, shown) in [
+            ("GET http://me:SECRET@host:9000/a failed", "GET http://host:9000/a failed"),
+            ("http://me:SECRET@host:9000/a@b", "http://host:9000/a@b"),
+            ("'s3://KEY:SEC/RET@bucket/a' is wrong?", "'s3://bucket/a' is wrong?"),
+            ("https://SECRET@a and https://b/c?sig=SECRET@x", "https://a and https://b/c"),
+            ("s3://media/photos@v1/a", "s3://media/photos@v1/a"),
+            ("http://[::1]/a@b, or a@b?", "http://[::1]/a@b, or a@b?"),
+        ] {
+            assert_eq!(without_url_secrets(text), shown);
+        }
+    }
 
     #[test]
     fn times_are_shown_in_utc_with_a_fraction_only_if_they_have_one() {

@@ -298,7 +298,7 @@ impl Done {
         let scope: Scope = response.target.parse()?;
 
         // The change is done, so the command must not fail now.
-        let mut entries = match client.log(Some(&scope), index + 1).await {
+        let mut entries = match client.log(Some(&scope), index.saturating_add(1)).await {
             Ok(page) => page.entries,
             Err(failure) => {
                 let cause = failure.message;

@@ -54,6 +54,7 @@ fn start_pager() -> Option<Child> {
     };
     // As in git: quit if everything fits the screen, show colours, and leave the text on the screen.
     command.env("LESS", env::var_os("LESS").unwrap_or_else(|| "FRX".into()));
+    crate::child::restore_umask(&mut command);
     command.stdin(Stdio::piped()).spawn().ok()
 }
 

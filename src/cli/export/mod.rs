@@ -263,7 +263,8 @@ async fn write_lines(
             }
             lines.extend(line);
             counts.records += 1;
-            counts.bytes += record.key.len() as u64 + record.content_bytes();
+            let bytes = record.content_bytes().saturating_add(record.key.len() as u64);
+            counts.bytes = counts.bytes.saturating_add(bytes);
         }
         writer.write(&marker.mark(lines)).await?;
         counts.index = page.index;
@@ -370,7 +371,7 @@ async fn copy(
                     return Ok(counts);
                 }
 
-                let bytes = record.key.len() as u64 + record.content_bytes();
+                let bytes = record.content_bytes().saturating_add(record.key.len() as u64);
                 let file = record
                     .file()
                     .map(|_| client.read_file(&collection, &record, &pinned(&revision, page.index)))
@@ -392,7 +393,7 @@ async fn copy(
                 if record.expires_unix_ms.is_some() {
                     counts.expiring += 1;
                 }
-                counts.bytes += bytes;
+                counts.bytes = counts.bytes.saturating_add(bytes);
                 progress.add(bytes);
             }
         }

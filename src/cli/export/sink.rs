@@ -13,7 +13,7 @@ use super::tree::{Content, TreeWriter, check_root, has_size};
 use crate::export_marks::Marker;
 use crate::failure::CliError;
 use crate::format::Format;
-use crate::output::output_error;
+use crate::output::{ContentWriter, output_error};
 use crate::{file_lines, record_json, text};
 use ratoon_api::diff::directory_of_marker;
 use ratoon_api::types::{Code, Record};
@@ -67,7 +67,7 @@ pub enum Sink {
 pub enum Output {
     /// A temporary file that is renamed to the path when it is complete.
     File(BufWriter<NamedTempFile>, PathBuf),
-    Stdout(BufWriter<io::Stdout>),
+    Stdout(BufWriter<ContentWriter<io::Stdout>>),
     /// A pipe or a device, which must not be replaced by a file.
     Stream(BufWriter<File>),
 }
@@ -178,7 +178,7 @@ impl Sink {
 impl Output {
     fn open(path: &Path) -> Result<Self, CliError> {
         if is_stdout(path) {
-            return Ok(Output::Stdout(BufWriter::new(io::stdout())));
+            return Ok(Output::Stdout(BufWriter::new(ContentWriter::stdout())));
         }
         if is_stream(path) {
             let stream = File::options().write(true).open(path);

@@ -78,7 +78,7 @@ struct Api {
 impl Http {
     pub fn new(options: &Options, handle: Handle, services: Services) -> Http {
         Http(Arc::new(Api {
-            is_encrypted: options.http.tls.is_some() || options.is_behind_tls_proxy,
+            is_encrypted: options.is_encrypted(&options.http),
             is_on_loopback: options.http.address.ip().is_loopback(),
             handle,
             services,
@@ -174,15 +174,18 @@ impl Api {
         })
     }
 
-    /// Serves the metrics. They name collections and backups, so they need an access token if the
-    /// listener has TLS, which means that it is set up for the public. A request to a loopback
-    /// listener under a foreign host name needs a token too: a web page can make its own name
-    /// resolve to that address (DNS rebinding).
+    /// Serves the metrics, with names only for the grant `operate`. Other callers get nothing if the
+    /// listener has TLS, which means that it is set up for the public. Nor do they on a loopback
+    /// listener under a foreign host name: a web page can make its own name resolve to that address
+    /// (DNS rebinding).
     async fn metrics(&self, connection: &Connection, head: &Parts) -> Result<Response, Problem> {
+        let client = self.authenticate(connection, head, false).await;
+        let permission = client.and_then(|client| client.require_operate());
+        let shows_names = permission.is_ok();
         if self.is_encrypted || (self.is_on_loopback && !names_this_machine(head)) {
-            self.authenticate(connection, head, false).await?.require_operate()?;
+            permission?;
         }
-        let text = self.handle.metrics();
+        let text = self.handle.metrics(shows_names);
         let bytes = text.len().min(METRICS_BYTES_MAX) as u32;
         let reserved =
             self.metrics_bytes.clone().try_acquire_many_owned(bytes).map_err(|_| exhausted())?;
@@ -197,7 +200,7 @@ impl Api {
         head: &Parts,
         may_be_in_query: bool,
     ) -> Result<RegisteredClient, Failure> {
-        if !self.is_encrypted && !connection.address.ip().to_canonical().is_loopback() {
+        if !connection.is_private(self.is_encrypted) {
             let message =
                 "this node accepts access tokens over plain HTTP only from its own machine";
             let hint = "set http.certificate_file and http.key_file, or http.behind_tls_proxy; revoke a token \

@@ -53,10 +53,13 @@ impl AccessLog {
             Some(_) => None,
             None => self.anonymous.admit(failure.code.as_str()),
         };
+        // The error of a parser quotes its input, which may be a value or a secret.
+        let is_malformed = matches!(failure.code, Code::InvalidArgument | Code::InvalidName);
+        let reason = if is_malformed { "the request is malformed" } else { &failure.message };
         if let Some(logger) = logger {
             warn!(logger, "refused a request"; "method" => method.path(), "from" => %from,
                 "client" => client.map(Name::as_str), "code" => failure.code.as_str(),
-                "reason" => shortened(&failure.message));
+                "reason" => shortened(&reason));
         }
     }
 

@@ -70,6 +70,11 @@ pub(super) enum Turn {
 }
 
 impl Connection {
+    /// Whether no network can read its traffic. `is_encrypted` describes its listener.
+    pub fn is_private(&self, is_encrypted: bool) -> bool {
+        is_encrypted || self.address.ip().to_canonical().is_loopback()
+    }
+
     pub(super) fn new(
         pipeline: Arc<Pipeline>,
         protocol: meters::Protocol,

@@ -1,5 +1,6 @@
 //! The checksums that S3 clients send and ask for in `x-amz-checksum-*` headers. They are stored
-//! with the file. Ratoon's own verification uses BLAKE3 instead.
+//! with the file. Ratoon's own verification uses BLAKE3 instead. A checksum is verified or refused,
+//! and never ignored.
 //!
 //! An object that was uploaded in parts has one of two kinds of checksum:
 //!
@@ -15,15 +16,19 @@ use crc_fast::CrcAlgorithm;
 use data_encoding::BASE64;
 use hyper::HeaderMap;
 use ratoon_core::features::files::File;
+use ratoon_model::limits::FILE_INLINE_BYTES_MAX;
 use ratoon_model::proto::v1::S3Checksum;
 use s3s::crypto::{Checksum as Digester, Crc32, Crc32c, Crc64Nvme, Sha1, Sha256};
-use s3s::dto::{Checksum, ChecksumType};
+use s3s::dto::{Checksum, ChecksumType, CompletedPart};
 
-use super::error::{Outcome, refusal};
+use super::error::{Outcome, Refusal, refusal};
 use super::header_text;
 
 /// The maximum number of part checksums that are stored. More would not fit into the record.
 const PART_CHECKSUMS_MAX: usize = 1_000;
+const HEADER_PREFIX: &str = "x-amz-checksum-";
+/// The headers that ask for an algorithm, but have no value of it.
+const ALGORITHM_HEADERS: [&str; 2] = ["x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Algorithm {
@@ -44,14 +49,31 @@ impl Algorithm {
         Self::ALL.into_iter().find(|algorithm| algorithm.name() == checksum.algorithm)
     }
 
-    /// The algorithm of the checksum that a request sends in a header, or announces as a trailer.
-    pub fn of_body(headers: &HeaderMap) -> Option<Algorithm> {
-        let trailer = header_text(headers, "x-amz-trailer");
-        Self::ALL.into_iter().find(|algorithm| {
+    /// The algorithms of the checksums that a request sends in headers, or announces as trailers.
+    pub fn of_body(headers: &HeaderMap) -> impl Iterator<Item = Algorithm> {
+        Self::ALL.into_iter().filter(|algorithm| {
             let header = algorithm.header();
-            headers.contains_key(&header)
-                || trailer.is_some_and(|trailer| trailer.eq_ignore_ascii_case(&header))
+            headers.contains_key(&header) || trailer_names(headers).any(|name| name == header)
         })
+    }
+
+    /// The algorithm that a request asks the endpoint to compute.
+    pub fn requested(headers: &HeaderMap) -> Outcome<Option<Algorithm>> {
+        let name = ALGORITHM_HEADERS.iter().find_map(|header| headers.get(*header));
+        name.map(|name| Algorithm::named(name.as_bytes())).transpose()
+    }
+
+    fn named(name: &[u8]) -> Outcome<Algorithm> {
+        let is_named = |known: &Algorithm| known.name().as_bytes().eq_ignore_ascii_case(name);
+        Self::ALL.into_iter().find(is_named).ok_or_else(unsupported)
+    }
+
+    /// The algorithm of a header that has the value of a checksum; `None` for other headers.
+    fn of_header(name: &str) -> Outcome<Option<Algorithm>> {
+        match name.strip_prefix(HEADER_PREFIX) {
+            None | Some("algorithm" | "mode" | "type") => Ok(None),
+            Some(name) => Algorithm::named(name.as_bytes()).map(Some),
+        }
     }
 
     /// A checksum of a whole object that has no value yet.
@@ -70,7 +92,7 @@ impl Algorithm {
     }
 
     fn header(self) -> String {
-        format!("x-amz-checksum-{}", self.name())
+        format!("{HEADER_PREFIX}{}", self.name())
     }
 
     fn crc(self) -> Option<CrcAlgorithm> {
@@ -131,14 +153,30 @@ impl<T: Digester + Send> HasherState for T {
     }
 }
 
+/// Refuses a request that names an unknown algorithm anywhere, before its body is read.
+pub(super) fn require_known(headers: &HeaderMap) -> Outcome<()> {
+    for name in headers.keys().map(ToString::to_string).chain(trailer_names(headers)) {
+        Algorithm::of_header(&name)?;
+    }
+    Algorithm::requested(headers).map(drop)
+}
+
+/// The trailers that a request announces, in lower case.
+pub(super) fn trailer_names(headers: &HeaderMap) -> impl Iterator<Item = String> {
+    let names = header_text(headers, "x-amz-trailer").into_iter().flat_map(|list| list.split(','));
+    names.map(|name| name.trim().to_ascii_lowercase())
+}
+
+fn unsupported() -> Refusal {
+    refusal!(
+        NotImplemented,
+        "this kind of checksum is not supported; use CRC32, CRC32C, CRC64NVME, SHA1 or SHA256"
+    )
+}
+
 /// The checksum, still without a value, that a new multipart upload asks for.
 pub(super) fn of_upload(headers: &HeaderMap) -> Outcome<Option<S3Checksum>> {
-    let Some(name) = header_text(headers, "x-amz-checksum-algorithm") else { return Ok(None) };
-    let unsupported = || refusal!(NotImplemented, "this kind of checksum is not supported");
-    let algorithm = Algorithm::ALL
-        .into_iter()
-        .find(|algorithm| algorithm.name().eq_ignore_ascii_case(name))
-        .ok_or_else(unsupported)?;
+    let Some(algorithm) = Algorithm::requested(headers)? else { return Ok(None) };
     let is_composite = match header_text(headers, "x-amz-checksum-type") {
         Some(kind) => kind == ChecksumType::COMPOSITE,
         // The defaults of S3.
@@ -179,18 +217,67 @@ pub(super) fn combine(blank: S3Checksum, parts: &[File]) -> Option<S3Checksum> {
 
 /// Fails if the headers have a checksum that differs from the file's checksum.
 pub(super) fn verify(file: &File, headers: &HeaderMap) -> Outcome<()> {
-    for algorithm in Algorithm::ALL {
-        let Some(announced) = header_text(headers, &algorithm.header()) else { continue };
+    verify_among(file.checksum.as_slice(), file.part_sizes.len(), headers)
+}
+
+/// Fails unless each checksum in the headers is among `actual`, those of content with so many parts.
+pub(super) fn verify_among(
+    actual: &[S3Checksum],
+    parts: usize,
+    headers: &HeaderMap,
+) -> Outcome<()> {
+    let suffix = format!("-{parts}");
+    for (name, value) in headers {
+        let Some(algorithm) = Algorithm::of_header(name.as_str())? else { continue };
         // A composite checksum may end with the number of parts.
-        let announced = announced.split_once('-').map_or(announced, |(value, _)| value);
-        let is_equal = file.checksum.as_ref().is_some_and(|actual| {
-            actual.algorithm == algorithm.name() && BASE64.encode(&actual.value) == announced
-        });
-        if !is_equal {
+        let announced = value.as_bytes();
+        let announced = announced.strip_suffix(suffix.as_bytes()).unwrap_or(announced);
+        if !is_among(actual, algorithm, announced) {
             return Err(refusal!(BadDigest, "the content does not have the announced checksum"));
         }
     }
     Ok(())
+}
+
+/// Whether a stored part has the checksums that a request for completion lists for it.
+pub(super) fn fit_part(listed: &CompletedPart, file: &File) -> bool {
+    let values = [
+        (Algorithm::Crc32, &listed.checksum_crc32),
+        (Algorithm::Crc32c, &listed.checksum_crc32c),
+        (Algorithm::Crc64Nvme, &listed.checksum_crc64nvme),
+        (Algorithm::Sha1, &listed.checksum_sha1),
+        (Algorithm::Sha256, &listed.checksum_sha256),
+    ];
+    values.into_iter().all(|(algorithm, value)| match value.as_deref() {
+        None | Some("") => true,
+        Some(value) => is_among(file.checksum.as_slice(), algorithm, value.as_bytes()),
+    })
+}
+
+fn is_among(actual: &[S3Checksum], algorithm: Algorithm, base64: &[u8]) -> bool {
+    actual.iter().any(|checksum| {
+        checksum.algorithm == algorithm.name()
+            && BASE64.encode(&checksum.value).as_bytes() == base64
+    })
+}
+
+/// The checksum of an object, for a read. A plain value has no place for the checksum with which it
+/// was sent, so a small one gets those of all algorithms.
+pub(super) fn of_object(file: &File) -> Option<Checksum> {
+    let is_at_hand =
+        file.inline.len() as u64 == file.size && file.inline.len() <= FILE_INLINE_BYTES_MAX;
+    if file.checksum.is_some() || !is_at_hand {
+        return of_file(file);
+    }
+    let value = |algorithm: Algorithm| Some(BASE64.encode(&algorithm.digest(&file.inline)));
+    Some(Checksum {
+        checksum_crc32: value(Algorithm::Crc32),
+        checksum_crc32c: value(Algorithm::Crc32c),
+        checksum_crc64nvme: value(Algorithm::Crc64Nvme),
+        checksum_sha1: value(Algorithm::Sha1),
+        checksum_sha256: value(Algorithm::Sha256),
+        checksum_type: Some(ChecksumType::from_static(ChecksumType::FULL_OBJECT)),
+    })
 }
 
 /// The checksum of a whole file, for a response.
@@ -207,7 +294,7 @@ pub(super) fn of_file(file: &File) -> Option<Checksum> {
 /// its own only part.
 pub(super) fn of_part(file: &File, number: i32) -> Option<Checksum> {
     if file.part_sizes.is_empty() {
-        return of_file(file);
+        return of_object(file);
     }
     let checksum = file.checksum.as_ref()?;
     let position = usize::try_from(number).ok()?.checked_sub(1)?;
@@ -276,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_request_chooses_the_algorithm_by_a_header_or_a_trailer() {
-        let chosen = |name, value| Algorithm::of_body(&headers(&[(name, value)]));
+        let chosen = |name, value| Algorithm::of_body(&headers(&[(name, value)])).next();
         assert_eq!(chosen("x-amz-checksum-sha1", "x"), Some(Algorithm::Sha1));
         assert_eq!(chosen("x-amz-trailer", "X-Amz-Checksum-CRC32C"), Some(Algorithm::Crc32c));
         assert_eq!(chosen("x-amz-checksum-mode", "ENABLED"), None);

@@ -10,16 +10,19 @@ use aws_lc_rs::digest;
 use data_encoding::{BASE64, HEXLOWER};
 use futures::{StreamExt, TryStreamExt, stream};
 use hyper::HeaderMap;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::Extensions;
+use hyper::http::request::Parts;
 use ratoon_core::features::files::File;
+use ratoon_model::proto::v1::S3Checksum;
+use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::{Metadata, StreamingBlob};
 use s3s::{S3Request, TrailingHeaders};
 
 use super::bucket::Bucket;
 use super::checksums::{self, Algorithm, Hasher};
 use super::error::{Outcome, refusal};
-use super::guard::CONTENT_SHA256;
+use super::guard::{CONTENT_SHA256, Pieces};
 use super::header_text;
 use crate::content::upload;
 
@@ -69,10 +72,11 @@ pub(super) fn attributes(headers: &HeaderMap, metadata: Option<Metadata>) -> Out
 
 impl Bucket {
     /// Stores the chunks of a body. Fails unless it has the announced length and checksums. A
-    /// checksum in `attributes` chooses the algorithm if the request names none.
+    /// checksum in `attributes` chooses the algorithm of the one that is stored.
     pub async fn receive(&self, request: S3Request<Payload>, attributes: File) -> Outcome<File> {
         let S3Request { input, headers, extensions, .. } = request;
-        let mut verifier = Verifier::new(&headers, &attributes)?;
+        let inherited = attributes.checksum.as_ref().and_then(Algorithm::of);
+        let mut verifier = Verifier::new(headers.clone(), &extensions, inherited)?;
         match extensions.get() {
             Some(UnsizedBody) => verifier.sha256 = SignedHash::of(&headers),
             None => verifier.length = input.length.map(i64::unsigned_abs),
@@ -83,17 +87,31 @@ impl Bucket {
             .map_err(|error| refusal!(IncompleteBody, "{error}"))
             .inspect_ok(|piece| verifier.update(piece));
         let file = upload(&self.chunks(), &self.client.budget, attributes, pieces.boxed()).await?;
-        let file = verifier.finish(file)?;
-        checksums::verify(&file, &headers)?;
-        let trailers = extensions.get().and_then(TrailingHeaders::take).unwrap_or_default();
-        let mut announced =
-            header_text(&headers, "x-amz-trailer").into_iter().flat_map(|names| names.split(','));
-        if !announced.all(|name| trailers.contains_key(name.trim())) {
-            return Err(refusal!(IncompleteBody, "the trailer is missing"));
-        }
-        checksums::verify(&file, &trailers)?;
-        Ok(file)
+        let checksum = verifier.finish(file.size, &file.md5)?;
+        Ok(File { checksum, ..file })
     }
+}
+
+/// Makes an XML body fail at its end unless it has the announced checksums. The library ignores them.
+pub(super) fn verify_document(head: &Parts, pieces: Pieces) -> Outcome<Pieces> {
+    let mut headers = head.headers.clone();
+    // The checksums of a completion are those of the object. Only its MD5 is that of the body.
+    let query = head.uri.query().unwrap_or_default();
+    if url::form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "uploadId") {
+        let md5 = head.headers.get_all("content-md5").into_iter();
+        headers = md5.map(|md5| (HeaderName::from_static("content-md5"), md5.clone())).collect();
+    }
+
+    let start = (pieces, Verifier::new(headers, &head.extensions, None)?, Md5::new());
+    let verified = stream::try_unfold(start, |(mut pieces, mut verifier, mut md5)| async move {
+        let Some(piece) = pieces.try_next().await? else {
+            return verifier.finish(0, md5.finalize().as_ref()).map(|_| None);
+        };
+        verifier.update(&piece);
+        md5.update(&piece);
+        Ok(Some((piece, (pieces, verifier, md5))))
+    });
+    Ok(verified.boxed())
 }
 
 /// Compares a body with what its request has announced.
@@ -102,40 +120,62 @@ struct Verifier {
     md5: Option<Vec<u8>>,
     /// The signed hash of an `UnsizedBody`. The library verifies the hash of all other bodies.
     sha256: Option<SignedHash>,
-    checksum: Option<Hasher>,
+    /// The first one computes the checksum that is stored.
+    hashers: Vec<Hasher>,
+    headers: HeaderMap,
+    /// They arrive after the body.
+    trailers: Option<TrailingHeaders>,
 }
 
 impl Verifier {
-    fn new(headers: &HeaderMap, attributes: &File) -> Outcome<Verifier> {
-        let inherited = attributes.checksum.as_ref().and_then(Algorithm::of);
+    fn new(
+        headers: HeaderMap,
+        extensions: &Extensions,
+        stored: Option<Algorithm>,
+    ) -> Outcome<Verifier> {
+        let mut algorithms = Vec::from_iter(stored);
+        algorithms.extend(Algorithm::of_body(&headers).filter(|sent| Some(*sent) != stored));
+        if algorithms.is_empty() {
+            algorithms.extend(Algorithm::requested(&headers)?);
+        }
         Ok(Verifier {
             length: None,
             md5: headers.get("content-md5").map(parse_md5).transpose()?,
             sha256: None,
-            checksum: Algorithm::of_body(headers).or(inherited).map(Hasher::new),
+            hashers: algorithms.into_iter().map(Hasher::new).collect(),
+            headers,
+            trailers: extensions.get().cloned(),
         })
     }
 
     fn update(&mut self, piece: &[u8]) {
-        if let Some(checksum) = &mut self.checksum {
-            checksum.update(piece);
+        for hasher in &mut self.hashers {
+            hasher.update(piece);
         }
         if let Some(sha256) = &mut self.sha256 {
             sha256.computed.update(piece);
         }
     }
 
-    /// Completes the verification, and returns the file with the checksum of its content.
-    fn finish(self, file: File) -> Outcome<File> {
-        if self.length.is_some_and(|length| length != file.size) {
+    /// Completes the verification, and returns the checksum to store.
+    fn finish(self, size: u64, md5: &[u8]) -> Outcome<Option<S3Checksum>> {
+        if self.length.is_some_and(|length| length != size) {
             return Err(refusal!(IncompleteBody, "the body does not have the announced length"));
         }
         if self.sha256.is_some_and(SignedHash::differs)
-            || self.md5.is_some_and(|md5| md5 != file.md5)
+            || self.md5.is_some_and(|announced| announced != md5)
         {
             return Err(refusal!(BadDigest, "the body does not have the announced MD5 or SHA-256"));
         }
-        Ok(File { checksum: self.checksum.map(Hasher::finish), ..file })
+
+        let actual: Vec<S3Checksum> = self.hashers.into_iter().map(Hasher::finish).collect();
+        checksums::verify_among(&actual, 0, &self.headers)?;
+        let trailers = self.trailers.and_then(|trailers| trailers.take()).unwrap_or_default();
+        if !checksums::trailer_names(&self.headers).all(|name| trailers.contains_key(name)) {
+            return Err(refusal!(IncompleteBody, "the trailer is missing"));
+        }
+        checksums::verify_among(&actual, 0, &trailers)?;
+        Ok(actual.into_iter().next())
     }
 }
 
@@ -202,8 +242,8 @@ mod tests {
     #[test]
     fn a_body_must_have_the_announced_length() {
         let with_size = |size| {
-            let verifier = Verifier { length: Some(5), md5: None, sha256: None, checksum: None };
-            code(verifier.finish(File { size, ..File::default() }))
+            let verifier = Verifier::new(HeaderMap::new(), &Extensions::new(), None).unwrap();
+            code(Verifier { length: Some(5), ..verifier }.finish(size, &[]))
         };
         assert_eq!([4, 5, 6].map(with_size), ["IncompleteBody", "OK", "IncompleteBody"]);
     }

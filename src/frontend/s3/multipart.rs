@@ -119,12 +119,15 @@ impl Bucket {
         let S3Request { input, headers, .. } = request;
         let span = input.copy_source_range.as_deref().map(parse_copy_range).transpose()?;
         let source = self.source(&input.copy_source, &headers)?;
-        let file = self.copy_content(source, span).await?;
+        let blank = self.open_upload(&input.key, &input.upload_id)?.attributes.checksum;
+        let algorithm = blank.as_ref().and_then(Algorithm::of).or(Algorithm::requested(&headers)?);
+        let file = self.copy_content(source, span, algorithm).await?;
+        checksums::verify(&file, &headers)?;
         self.put_part(&input.key, &input.upload_id, input.part_number, &file).await?;
         let result = CopyPartResult {
             e_tag: Some(etag(&file)),
             last_modified: Some(timestamp(file.modified_unix_ms)),
-            ..Default::default()
+            ..with_checksum!(CopyPartResult, checksums::of_file(&file))
         };
         Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
     }
@@ -138,7 +141,9 @@ impl Bucket {
             Ok(file) => file,
             // The client may retry a request whose response was lost.
             Err(refusal) => {
-                self.completed_by(&input.key, &input.upload_id).await?.ok_or(refusal)?
+                let file = self.completed_by(&input.key, &input.upload_id).await?.ok_or(refusal)?;
+                checksums::verify(&file, &headers)?;
+                file
             }
         };
         // The object exists, so the request has succeeded. Parts that remain will expire.
@@ -326,7 +331,7 @@ impl Bucket {
         self.chunks().local().reuse(chunks).await?;
 
         // A blank checksum names the algorithm, and gets its value from the checksums of the parts.
-        let announced = Algorithm::of_body(headers).map(Algorithm::blank);
+        let announced = Algorithm::of_body(headers).next().map(Algorithm::blank);
         let blank = upload.attributes.checksum.clone().or(announced);
         let attributes = File {
             modified_unix_ms: self.handle.now().unix.as_millis(),
@@ -434,8 +439,17 @@ fn choose_parts(
         }
         let stored = part.part_number.map(&find).transpose()?.flatten();
         match (stored, &part.e_tag) {
-            (Some(file), Some(etag)) if etag.value() == file.entity_tag() => files.push(file),
-            _ => return Err(refusal!(InvalidPart, "a part is missing, or has another ETag")),
+            (Some(file), Some(etag))
+                if etag.value() == file.entity_tag() && checksums::fit_part(part, &file) =>
+            {
+                files.push(file);
+            }
+            _ => {
+                return Err(refusal!(
+                    InvalidPart,
+                    "a part is missing, or has another ETag or checksum"
+                ));
+            }
         }
     }
     Ok(files)

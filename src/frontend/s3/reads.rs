@@ -57,7 +57,7 @@ impl Bucket {
         let input = request.input;
         let file = self.object(&input.key, input.version_id.as_deref())?.file;
         Ok(GetObjectAttributesOutput {
-            checksum: checksums::of_file(&file),
+            checksum: checksums::of_object(&file),
             e_tag: Some(etag(&file)),
             last_modified: Some(timestamp(file.modified_unix_ms)),
             object_size: Some(file.size.cast_signed()),
@@ -106,7 +106,7 @@ fn describe(file: &File, span: Option<&Span<u64>>, input: GetObjectInput) -> Get
     let checksum = match input.part_number {
         _ if !wants_checksum => None,
         Some(number) => checksums::of_part(file, number),
-        None => checksums::of_file(file),
+        None => checksums::of_object(file),
     };
 
     let counts_parts = input.part_number.is_some() && !file.part_sizes.is_empty();

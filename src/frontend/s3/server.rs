@@ -18,9 +18,10 @@ use s3s::validation::NameValidation;
 use s3s::{HttpRequest, HttpResponse};
 use time::OffsetDateTime;
 
+use super::content::verify_document;
 use super::error::{Outcome, Refusal, refusal};
 use super::guard::{self, BodyError, Credential, Pieces};
-use super::{Endpoint, Signer, features};
+use super::{Endpoint, Signer, checksums, features};
 use crate::pipeline::{Admission, Exchange, Protocol, RequestBody};
 
 /// The size limit for an XML body: enough for the list of 10,000 parts.
@@ -30,6 +31,7 @@ const XML_TAG_BYTES: usize = 128;
 
 pub(crate) struct Server {
     endpoint: Endpoint,
+    is_encrypted: bool,
     /// The library's service for requests that the guard has verified and prepared.
     library: S3Service,
 }
@@ -63,7 +65,7 @@ impl Protocol for Server {
 }
 
 impl Server {
-    pub fn new(handle: Handle) -> Server {
+    pub fn new(handle: Handle, is_encrypted: bool) -> Server {
         let endpoint = Endpoint { handle };
         let mut limits = S3Config::default();
         limits.xml_max_body_size = XML_BYTES_MAX;
@@ -72,7 +74,7 @@ impl Server {
         // The library asks `S3Access` only if it could also verify signatures.
         library.set_auth(SimpleAuth::new());
         library.set_access(endpoint.clone());
-        Server { endpoint, library: library.build() }
+        Server { endpoint, is_encrypted, library: library.build() }
     }
 
     async fn serve(
@@ -81,6 +83,9 @@ impl Server {
         admission: Admission,
         request: Request<RequestBody>,
     ) -> Result<HttpResponse, Refused> {
+        if !exchange.connection.is_private(self.is_encrypted) {
+            return Err(plain_text().into());
+        }
         let (mut head, body) = request.into_parts();
         let now_unix_seconds = OffsetDateTime::now_utc().unix_timestamp().unsigned_abs();
         let credential = Credential::parse(&mut head, now_unix_seconds)?;
@@ -103,6 +108,9 @@ impl Server {
         let client = Arc::new(client.ok_or_else(wrong_signature)?);
         guard::prepare(&credential, &mut head)?;
         features::require_supported(&head)?;
+        checksums::require_known(&head.headers)?;
+        let pieces =
+            if head.method == Method::POST { verify_document(&head, pieces)? } else { pieces };
 
         head.extensions.insert(Signer { client, admission });
         let body = body_error.watch(count_document(exchange.clone(), pieces));
@@ -160,6 +168,14 @@ fn of_body(failure: Failure) -> Refusal {
         Code::InvalidArgument => refusal!(IncompleteBody, "{}", failure.message),
         _ => failure.into(),
     }
+}
+
+fn plain_text() -> Refusal {
+    refusal!(
+        AccessDenied,
+        "this node serves S3 over plain HTTP only to its own machine; set s3.certificate_file and \
+         s3.key_file, or http.behind_tls_proxy"
+    )
 }
 
 fn wrong_signature() -> Refusal {

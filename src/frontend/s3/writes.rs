@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range as Span;
 
+use futures::TryStreamExt;
 use hyper::HeaderMap;
 use ratoon_core::features::files::{FILE_TYPE, File, FileReader};
 use ratoon_model::limits::{BATCH_READ_BYTES_MAX, CHUNKS_READ_BYTES_MAX, VALUE_BYTES_MAX};
@@ -16,7 +17,7 @@ use s3s::dto::*;
 use serde_json::value::RawValue;
 
 use super::bucket::{Bucket, Stored};
-use super::checksums::{self, with_checksum};
+use super::checksums::{self, Algorithm, Hasher, with_checksum};
 use super::conditions::{Preconditions, has_etag, precondition_failed};
 use super::content::{Payload, attributes};
 use super::error::{Outcome, Refusal, refusal};
@@ -96,7 +97,9 @@ impl Bucket {
     ) -> Outcome<CopyObjectOutput> {
         let S3Request { input, headers, .. } = request;
         let source = self.source(&input.copy_source, &headers)?;
-        let mut file = self.copy_whole(source).await?;
+        let algorithm = Algorithm::requested(&headers)?.or(Algorithm::of_body(&headers).next());
+        let mut file = self.copy_whole(source, algorithm).await?;
+        checksums::verify(&file, &headers)?;
         let directive = input.metadata_directive.as_ref().map(MetadataDirective::as_str);
         if directive == Some(MetadataDirective::REPLACE) {
             let File { content_type, metadata, headers, .. } =
@@ -116,7 +119,7 @@ impl Bucket {
         let result = CopyObjectResult {
             e_tag: Some(etag(&file)),
             last_modified: Some(timestamp(file.modified_unix_ms)),
-            ..Default::default()
+            ..with_checksum!(CopyObjectResult, checksums::of_file(&file), checksum_type)
         };
         Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
     }
@@ -134,8 +137,14 @@ impl Bucket {
         Ok(Source { bucket, stored })
     }
 
-    /// Reads the content of the source, or a span of it, and stores it as a new file.
-    pub async fn copy_content(&self, source: Source, span: Option<Span<u64>>) -> Outcome<File> {
+    /// Reads the content of the source, or a span of it, and stores it as a new file, with a checksum of
+    /// `algorithm`.
+    pub async fn copy_content(
+        &self,
+        source: Source,
+        span: Option<Span<u64>>,
+        algorithm: Option<Algorithm>,
+    ) -> Outcome<File> {
         let file = source.stored.file;
         let span = span.unwrap_or(0..file.size);
         if span.end > file.size {
@@ -144,15 +153,30 @@ impl Bucket {
         // A download could wait for the memory that this very upload holds.
         self.client.budget.keep(file.size.min(CHUNKS_READ_BYTES_MAX) as usize)?;
         let content = source.bucket.chunks().stream(FileReader::new(&file, span));
+        let mut hasher = algorithm.map(Hasher::new);
+        let content = content.inspect_ok(|piece| {
+            if let Some(hasher) = &mut hasher {
+                hasher.update(piece);
+            }
+        });
         let attributes = File { content_type: file.content_type, ..File::default() };
-        Ok(upload(&self.chunks(), &self.client.budget, attributes, Box::pin(content)).await?)
+        let copy =
+            upload(&self.chunks(), &self.client.budget, attributes, Box::pin(content)).await?;
+        Ok(File { checksum: hasher.map(Hasher::finish), ..copy })
     }
 
     /// Copies a whole object. The copy of a file shares the chunks of the source. An ordinary
-    /// record has no chunks, so its value is stored as a new file.
-    async fn copy_whole(&self, source: Source) -> Outcome<File> {
-        if source.stored.is_plain {
-            return self.copy_content(source, None).await;
+    /// record has no chunks, so its value is stored as a new file. So is a file that lacks the
+    /// checksum of `algorithm`, because its content must be read anyway.
+    async fn copy_whole(&self, source: Source, algorithm: Option<Algorithm>) -> Outcome<File> {
+        let File { checksum, metadata, headers, .. } = &source.stored.file;
+        let whole = checksum.as_ref().filter(|checksum| !checksum.is_composite);
+        let lacks_checksum = algorithm.is_some() && algorithm != whole.and_then(Algorithm::of);
+        if source.stored.is_plain || lacks_checksum {
+            let metadata = metadata.clone();
+            let headers = headers.clone();
+            let copy = self.copy_content(source, None, algorithm).await?;
+            return Ok(File { metadata, headers, ..copy });
         }
         let file = source.stored.file;
         source.bucket.chunks().local().reuse(file.chunks.clone()).await?;

@@ -1,7 +1,8 @@
 //! The metrics with labels: health conditions, requests, and the mirrors of this cluster.
 //!
-//! The values of labels come from fixed tables in the code, or are names of registered clients. So
-//! no request can add a series (cardinality is bounded), and no collection is named.
+//! The values of labels come from fixed tables in the code, or are names of mirrors and clients, so
+//! no request can add a series. For a caller who may not see the names, these labels are empty, and
+//! one series has the largest value.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -71,13 +72,13 @@ impl Labelled {
                 "ratoon_mirror_lag_seconds",
                 "Replication lag of a mirror that this cluster has or pushes. Alert above what you can \
              afford to lose. Labels: scope, and client (that pushes it here, or empty).",
-                mirrors(&sources.replications),
+                mirrors(sources),
             ),
             (
                 "ratoon_remote_mirror_lag_seconds",
                 "At a source, the largest replication lag of the mirrors in other clusters. \
              Label: client.",
-                remote_mirrors(&sources.slots),
+                remote_mirrors(sources),
             ),
             (
                 "ratoon_requests_total",
@@ -128,26 +129,33 @@ fn by_code(conditions: &[v1::HealthCondition], of_ages: fn(&[u64]) -> f64) -> Se
     Series::Gauges(ConditionCode::ALL.iter().map(gauge).collect())
 }
 
+fn label_of(name: &str, sources: &Sources) -> String {
+    if sources.shows_names { name.to_owned() } else { String::new() }
+}
+
 /// A mirror without content lags by the time for which its source has been silent.
-fn mirrors(replications: &[v1::Replication]) -> Series {
+fn mirrors(sources: &Sources) -> Series {
     let mut lags = BTreeMap::<Labels, Option<u64>>::new();
-    for mirror in replications.iter().filter(|replication| replication.is_mirror) {
-        let labels = vec![("scope", mirror.scope.clone()), ("client", mirror.pushed_by.clone())];
+    for mirror in sources.replications.iter().filter(|replication| replication.is_mirror) {
+        let labels = vec![
+            ("scope", label_of(&mirror.scope, sources)),
+            ("client", label_of(&mirror.pushed_by, sources)),
+        ];
         let largest = lags.entry(labels).or_default();
         *largest = mirror.lag_ms.or(Some(mirror.silence_ms)).max(*largest);
     }
     Series::Gauges(lags.into_iter().map(|(labels, lag_ms)| (labels, seconds(lag_ms))).collect())
 }
 
-fn remote_mirrors(slots: &[v1::NamedWatch]) -> Series {
-    let mut lags = BTreeMap::<&str, Option<u64>>::new();
-    for (slot, mirror) in slots.iter().filter_map(|slot| Some((slot, slot.mirror?))) {
-        let largest = lags.entry(&slot.client).or_default();
+fn remote_mirrors(sources: &Sources) -> Series {
+    let mut lags = BTreeMap::<String, Option<u64>>::new();
+    for (slot, mirror) in sources.slots.iter().filter_map(|slot| Some((slot, slot.mirror?))) {
+        let largest = lags.entry(label_of(&slot.client, sources)).or_default();
         *largest = mirror.lag_ms.or(Some(mirror.progress_age_ms)).max(*largest);
     }
     Series::Gauges(
         lags.into_iter()
-            .map(|(client, lag_ms)| (vec![("client", client.to_owned())], seconds(lag_ms)))
+            .map(|(client, lag_ms)| (vec![("client", client)], seconds(lag_ms)))
             .collect(),
     )
 }
@@ -224,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lag_of_a_pushed_mirror_names_its_site() {
+    fn the_lag_of_a_pushed_mirror_names_its_site_only_to_a_caller_who_may_see_it() {
         let of = |site: &str, lag_ms| v1::Replication {
             scope: format!("{site}/sales"),
             pushed_by: site.into(),
@@ -234,7 +242,13 @@ mod tests {
             ..Default::default()
         };
         let replications = vec![of("lyon", Some(45_000)), of("oslo", None)];
-        let rendered = render(&Sources { replications, ..Default::default() });
+        let mut sources = Sources { replications, ..Default::default() };
+        let anonymous = render(&sources);
+        assert!(anonymous.contains(r#"_lag_seconds{scope="",client=""} 45.0"#));
+        assert!(!anonymous.contains("lyon") && !anonymous.contains("oslo"));
+
+        sources.shows_names = true;
+        let rendered = render(&sources);
         assert!(rendered.contains(r#"_lag_seconds{scope="lyon/sales",client="lyon"} 45.0"#));
         assert!(rendered.contains(r#"_lag_seconds{scope="oslo/sales",client="oslo"} 7.0"#));
     }
@@ -245,7 +259,7 @@ mod tests {
             Some(v1::MirrorProgress { lag_ms: None, progress_age_ms: 90_000, report_age_ms: 0 });
         let slots = vec![v1::NamedWatch { client: "shop".into(), mirror, ..Default::default() }];
         assert!(
-            render(&Sources { slots, ..Default::default() })
+            render(&Sources { slots, shows_names: true, ..Default::default() })
                 .contains(r#"ratoon_remote_mirror_lag_seconds{client="shop"} 90.0"#)
         );
     }

@@ -25,6 +25,8 @@ const PREFIX: &str = "ratoon";
 /// Inputs of the metrics.
 #[derive(Default)]
 pub(super) struct Sources {
+    /// Whether the caller may see the names of namespaces, collections and clients.
+    pub shows_names: bool,
     pub status: v1::NodeStatus,
     /// Whether the node knows a leader.
     pub leader_known: bool,

@@ -264,7 +264,7 @@ impl Connection {
                 .scan_pages(&name, ScanOptions { show: ScanShow::Count, ..bounds.options(&at)? });
             let mut count = 0_u64;
             while let Some(page) = pages.next(u64::MAX).await? {
-                count += page.count;
+                count = count.saturating_add(page.count);
             }
             Ok(count)
         })

@@ -329,7 +329,8 @@ def settings_message(
 
 
 def time_of(unix_ms: int) -> datetime:
-    return datetime.fromtimestamp(unix_ms / 1000, timezone.utc)
+    # A mirror's source may state any time, and a `datetime` ends with the year 9999.
+    return datetime.fromtimestamp(min(unix_ms, 253_402_300_799_000) / 1000, timezone.utc)
 
 
 def record_of(fields: tuple[Any, ...], codec: Codec[V]) -> Record[V]:

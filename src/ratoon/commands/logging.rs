@@ -69,17 +69,20 @@ fn asynchronous(output: impl Drain + Send + 'static, level: LogLevel) -> (Logger
         LogLevel::Trace => slog::Level::Trace,
     };
     let drain = Counting { drain: queue, lost: &LOST_LOG_LINES }
-        .filter(move |record| level_of(record).is_at_least(level))
+        .filter(move |record| level_of(record).is_some_and(|own| own.is_at_least(level)))
         .ignore_res();
     (Logger::root(drain, o!()), FlushGuard(Some(guard)))
 }
 
-/// raft-rs reports each step of an election with its internal structures. That is for debugging:
-/// the node logs the outcome itself.
-fn level_of(record: &Record) -> slog::Level {
+/// The level at which a line is logged; `None` if it never is.
+fn level_of(record: &Record) -> Option<slog::Level> {
+    let is_of_library = !record.module().starts_with("ratoon");
     match record.level() {
-        slog::Level::Info if record.module().starts_with("raft::") => slog::Level::Debug,
-        level => level,
+        // At these levels, raft-rs prints whole entries, with their values and secrets.
+        slog::Level::Debug | slog::Level::Trace if is_of_library => None,
+        // It reports each step of an election, whereas the node logs the outcome.
+        slog::Level::Info if is_of_library => Some(slog::Level::Debug),
+        level => Some(level),
     }
 }
 

@@ -200,7 +200,7 @@ settings! {
         certificate_file: String = String::new();
         /// Private key of that certificate, a PEM file.
         key_file: String = String::new();
-        /// A proxy terminates TLS in front of this node, so access tokens are accepted over plain HTTP.
+        /// A proxy terminates TLS in front of this node, so HTTP and S3 serve other machines without a certificate.
         behind_tls_proxy: bool = false;
         /// The origins of the web pages that may call the API and S3, separated by commas.
         cors_origins: String = String::new();
@@ -210,7 +210,7 @@ settings! {
     s3: S3 {
         /// TCP address and port; empty: there is no S3 endpoint.
         listen: String = String::new();
-        /// Certificate chain for HTTPS, a PEM file; empty: plain HTTP, without encryption.
+        /// Certificate chain for HTTPS, a PEM file; empty: plain HTTP, which serves only this machine.
         certificate_file: String = String::new();
         /// Private key of that certificate, a PEM file.
         key_file: String = String::new();
@@ -227,8 +227,8 @@ settings! {
         /// A file with a random secret that all nodes share. Anyone who has it can join, and so
         /// gets all data.
         secret_file: String = String::new();
-        /// The advertise.api of all nodes, separated by commas. A machine without data joins them;
-        /// if all have none, the first creates the cluster.
+        /// The advertise.api of all nodes, separated by commas. A listed machine without data joins the
+        /// others; if all have none, the first creates the cluster.
         peers: String = String::new();
         /// The feature level of a cluster that this node creates; 0: the highest that it supports.
         feature_level: u32 = 0, in 0..=Release::THIS.levels.highest as u64;

@@ -1,6 +1,7 @@
 //! The S3 endpoint as a client sees it: signed HTTP requests to a cluster of one node in this process.
 
 mod access;
+mod checksums;
 mod downloads;
 mod listings;
 mod multipart;
