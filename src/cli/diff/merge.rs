@@ -29,9 +29,9 @@ atomic, even for a whole namespace. The clone stays as it is, and can be merged 
 To update a clone, merge in the other direction: name its source first, and the clone with --into.
 The clone then gets what its source has changed. In both directions, `ours` is the target.
 
-A conflict is a record that both the clone and the source have changed, with different results.
-Conflicts are listed, nothing is merged, and the exit code is 1. Make these records equal, or choose
-a side with --ours or --theirs.
+A conflict is a record that both the clone and the source have changed, with different results or by
+an increment. Conflicts are listed, nothing is merged, and the exit code is 1. Put the right value on
+both sides, or choose a side with --ours or --theirs.
 
 Merging a namespace also adds, renames and drops collections. It is a conflict if one side has
 dropped or replaced a collection that the other side has changed, or if both have renamed it.

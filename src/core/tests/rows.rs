@@ -391,6 +391,10 @@ fn the_encoding_of_retention_and_record_rows_is_stable() {
     let stamp = Stamp { visible: Visible::AtOnce, unix_time: UnixTime::from_millis(7) };
     let record = Record::Value { expires: None, content_type: "t", value: b"v1" };
     golden(&StampedRecord { stamp, record }, "03000701000174027631", &mut Vec::new());
+    let record = Record::Value { expires: None, content_type: "t", value: b"9" };
+    let increment = IncrementId { index: 5, position: 2 };
+    let incremented = IncrementedRecord { increment, stamped: StampedRecord { stamp, record } };
+    golden(&incremented, "0405020007010001740139", &mut Vec::new());
     let expires = Some(RunningTime { ms: 6, assumed_ahead_ms: -7 });
     let record = Record::Value { expires, content_type: "", value: b"" };
     golden(&StampedRecord { stamp, record }, "0300070101060d0000", &mut Vec::new());

@@ -158,7 +158,7 @@ fn copy_range(
         };
         let chunks = copy.references()?;
         let stamp = adoption.unwrap_or(original.published).stamp_of_copy(original.version);
-        copies.push((row, stored::encode_record(copy, stamp), chunks));
+        copies.push((row, stored::encode_version(copy, stamp, original.increment), chunks));
         if let Some(deadline) = original.expires {
             expiries.push(ExpiryKey::stored(id, &original.key, original.version, deadline));
         }

@@ -12,7 +12,7 @@ use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
 use crate::error::StateError;
 use crate::key::{split_version, version_row, versions_of};
-use crate::stored::{LayerRef, Record as Row, decode_stamped};
+use crate::stored::{IncrementId, LayerRef, Record as Row, decode_version};
 use crate::visibility::{Publications, Published};
 
 /// The value of a key.
@@ -24,6 +24,7 @@ pub struct Found<T> {
     /// The expiry, as the read view sees it.
     pub expires: Option<RunningTime>,
     pub is_expired: bool,
+    pub increment: Option<IncrementId>,
     /// Position of the layer in the read view; 0: the collection's own.
     pub depth: usize,
     /// What `take` returned.
@@ -32,8 +33,16 @@ pub struct Found<T> {
 
 impl<T> Found<T> {
     pub fn map<U>(&self, take: impl FnOnce(&T) -> U) -> Found<U> {
-        let Found { version, published, expires, is_expired, depth, .. } = *self;
-        Found { version, published, expires, is_expired, depth, taken: take(&self.taken) }
+        let Found { version, published, expires, is_expired, increment, depth, .. } = *self;
+        Found {
+            version,
+            published,
+            expires,
+            is_expired,
+            increment,
+            depth,
+            taken: take(&self.taken),
+        }
     }
 }
 
@@ -46,6 +55,8 @@ pub struct Value {
     pub expires: Option<RunningTime>,
     pub content_type: String,
     pub bytes: Bytes,
+    /// The increment whose result this is.
+    pub increment: Option<IncrementId>,
 }
 
 impl Value {
@@ -65,7 +76,7 @@ impl From<&VisibleRecord<'_>> for Value {
         let VisibleRecord { version, published, expires, content_type, value, .. } = *record;
         let content_type = content_type.to_owned();
         let bytes = Bytes::copy_from_slice(value);
-        Value { version, published, expires, content_type, bytes }
+        Value { version, published, expires, content_type, bytes, increment: record.increment }
     }
 }
 
@@ -193,7 +204,8 @@ impl<'a> Lookup<'a> {
             if deleted_at.is_some_and(|index| index > version) {
                 return Ok(None);
             }
-            let (Row::Value { expires, content_type, value }, stamp) = decode_stamped(value)?
+            let (Row::Value { expires, content_type, value }, stamp, increment) =
+                decode_version(value)?
             else {
                 return Ok(None);
             };
@@ -203,7 +215,15 @@ impl<'a> Lookup<'a> {
             let expires = layer.shifted(expires);
             let is_expired = expires.is_some_and(|deadline| deadline.has_passed(read_view.time));
             let taken = take(content_type, value);
-            return Ok(Some(Found { version, published, expires, is_expired, depth, taken }));
+            return Ok(Some(Found {
+                version,
+                published,
+                expires,
+                is_expired,
+                increment,
+                depth,
+                taken,
+            }));
         }
         Ok(None)
     }
@@ -212,15 +232,11 @@ impl<'a> Lookup<'a> {
     pub fn value(&mut self, read_view: &ReadView, key: &[u8]) -> Result<Option<Value>, StateError> {
         let take = |kind: &str, value: &[u8]| (kind.to_owned(), Bytes::copy_from_slice(value));
         let found = self.find(read_view, key, take)?.filter(|found| !found.is_expired);
-        Ok(found.map(
-            |Found { version, published, expires, taken: (content_type, bytes), .. }| Value {
-                version,
-                published,
-                expires,
-                content_type,
-                bytes,
-            },
-        ))
+        let Some(Found { version, published, expires, increment, taken, .. }) = found else {
+            return Ok(None);
+        };
+        let (content_type, bytes) = taken;
+        Ok(Some(Value { version, published, expires, content_type, bytes, increment }))
     }
 
     /// The newest version of a key in the first layer, which may be a tombstone, and its size.

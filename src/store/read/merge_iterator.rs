@@ -20,7 +20,7 @@ use crate::error::StateError;
 use crate::key::{
     after_prefix, keys_with_prefix, record_key, split_version, version_row, versions_of,
 };
-use crate::stored::{self, LayerRef, Record as Row};
+use crate::stored::{self, IncrementId, LayerRef, Record as Row};
 use crate::visibility::{Publications, Published};
 
 /// Length of the layer id at the beginning of a row's key.
@@ -105,6 +105,7 @@ pub struct VisibleRecord<'a> {
     /// MIME type; may be empty.
     pub content_type: &'a str,
     pub value: &'a [u8],
+    pub increment: Option<IncrementId>,
 }
 
 impl VisibleRecord<'_> {
@@ -199,14 +200,15 @@ impl<'a> MergeIterator<'a> {
         let current = &self.layers[depth];
         let (row, value) = current.entry()?;
         let (key, version) = record_key(row)?;
-        let (Row::Value { expires, content_type, value }, stamp) = stored::decode_stamped(value)?
+        let (Row::Value { expires, content_type, value }, stamp, increment) =
+            stored::decode_version(value)?
         else {
             return Err(StateError::corrupt("a value became a tombstone"));
         };
         let expires = current.layer.shifted(expires);
         let nearer = self.layers[..depth].iter().map(|nearer| nearer.layer.layer);
         let published = self.publications.of_row(nearer, current.layer.layer, version, stamp)?;
-        Ok(VisibleRecord { key, version, published, expires, content_type, value })
+        Ok(VisibleRecord { key, version, published, expires, content_type, value, increment })
     }
 
     /// Moves to the first visible record at or after the current key.

@@ -54,7 +54,7 @@ pub fn stage(
     read_bytes_max: u64,
 ) -> Result<u64, RequestError> {
     let written_by_clients = written_in_window(tx, id, layer, &records)?;
-    records.retain(|(key, _)| written_by_clients.binary_search(key).is_err());
+    records.retain(|(key, ..)| written_by_clients.binary_search(key).is_err());
     let published = layer.counts;
     let written = write::write_records(tx, id, layer, records, read_bytes_max)?;
     let merged = std::mem::replace(&mut layer.counts, published);
@@ -78,7 +78,7 @@ pub fn written_in_window<'v>(
     }
     let newest = ReadView::of_layer(id, layer, tx.index(), tx.time());
     let mut lookup = Lookup::new(tx);
-    for (key, _) in records {
+    for (key, ..) in records {
         if lookup.own_version(&newest, key)?.is_some_and(|(own, _)| own > version) {
             written.push(*key);
         }
@@ -94,7 +94,7 @@ pub fn first_staged<'v>(
     records: &SortedRecords<'v>,
 ) -> Result<Option<&'v [u8]>, StateError> {
     let Some(Staging { version, .. }) = layer.staging else { return Ok(None) };
-    let Some(((first, _), (last, _))) = records.first().zip(records.last()) else {
+    let Some(((first, ..), (last, ..))) = records.first().zip(records.last()) else {
         return Ok(None);
     };
     let first = Bytes::copy_from_slice(first);
@@ -102,7 +102,7 @@ pub fn first_staged<'v>(
     if next.is_none_or(|next| next.version > version || next.key > *last) {
         return Ok(None);
     }
-    for (key, _) in records {
+    for (key, ..) in records {
         if tx.get(Family::Records, &record_row(id, key, version))?.is_some() {
             return Ok(Some(key));
         }

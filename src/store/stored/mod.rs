@@ -52,6 +52,7 @@ ratoon_model::formats! {
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
     StampedRecord<'_> = "record row", 3;
+    IncrementedRecord<'_> = "record row", 4;
     Publication = "publication row", 1;
     Arrival = "arrival row", 1;
     ChangeGroup<'_> = "change row", 2;

@@ -5,7 +5,7 @@ use ratoon_api::files::{ChunkRef, chunks_of};
 use ratoon_model::kv::Family;
 use ratoon_model::types::UnixTime;
 
-use super::{Record, decode, encode};
+use super::{Record, Row, decode, encode};
 use crate::error::StateError;
 
 /// A version of a record with its stamp, which says when it became visible. The stamp comes first,
@@ -14,6 +14,23 @@ use crate::error::StateError;
 pub struct StampedRecord<'a> {
     pub stamp: Stamp,
     pub record: Record<'a>,
+}
+
+/// A version whose value is the result of an increment. It has a format of its own, so that all
+/// other versions keep their bytes.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct IncrementedRecord<'a> {
+    pub increment: IncrementId,
+    pub stamped: StampedRecord<'a>,
+}
+
+/// Identifies one increment. It stays with the value wherever a merge or a materialization copies
+/// that, so a merge can tell the same increment from another one with an equal result.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct IncrementId {
+    pub index: u64,
+    /// The position of the write in its batch, which may write to a clone and to its source.
+    pub position: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
@@ -55,7 +72,16 @@ pub struct Arrival {
 
 /// Encodes a row of the family `Records`.
 pub fn encode_record(record: Record<'_>, stamp: Stamp) -> Vec<u8> {
-    encode(&StampedRecord { stamp, record })
+    encode_version(record, stamp, None)
+}
+
+/// Like `encode_record`, for a value that an increment may have computed.
+pub fn encode_version(record: Record<'_>, stamp: Stamp, increment: Option<IncrementId>) -> Vec<u8> {
+    let stamped = StampedRecord { stamp, record };
+    match increment {
+        Some(increment) => encode(&IncrementedRecord { increment, stamped }),
+        None => encode(&stamped),
+    }
 }
 
 pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, StateError> {
@@ -63,9 +89,20 @@ pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, StateError> {
 }
 
 pub fn decode_stamped(bytes: &[u8]) -> Result<(Record<'_>, Stamp), StateError> {
-    let StampedRecord { stamp, record } =
-        decode(bytes).map_err(|error| StateError::row(Family::Records, error))?;
+    let (record, stamp, _) = decode_version(bytes)?;
     Ok((record, stamp))
+}
+
+pub fn decode_version(
+    bytes: &[u8],
+) -> Result<(Record<'_>, Stamp, Option<IncrementId>), StateError> {
+    let corrupt = |error| StateError::row(Family::Records, error);
+    if bytes.first() == Some(&IncrementedRecord::FORMAT) {
+        let IncrementedRecord { increment, stamped } = decode(bytes).map_err(corrupt)?;
+        return Ok((stamped.record, stamped.stamp, Some(increment)));
+    }
+    let StampedRecord { stamp, record } = decode(bytes).map_err(corrupt)?;
+    Ok((record, stamp, None))
 }
 
 impl Record<'_> {

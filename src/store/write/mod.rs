@@ -19,8 +19,9 @@ use ratoon_model::kv::Family;
 use ratoon_model::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Action, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId, RunningTime,
-    ShownDuration, Write, WriteBatch, at_write, batch_too_large, escape, validate_writes,
+    Action, Capability, Code, CollectionName, Condition, Expiry, Failure, Index, LayerId,
+    RunningTime, ShownDuration, Write, WriteBatch, at_write, batch_too_large, escape,
+    validate_writes,
 };
 
 use super::change_log;
@@ -32,7 +33,9 @@ use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
 use super::sizes::{VERSION_OVERHEAD_BYTES, type_charge};
-use super::stored::{self, Change, CollectionEntry, Counts, Layer, Record, Settings, Visible};
+use super::stored::{
+    self, Change, CollectionEntry, Counts, IncrementId, Layer, Record, Settings, Visible,
+};
 use super::transaction::overlay::ChainedPut;
 use super::transaction::work::WorkBytes;
 use super::transaction::{self, Transaction};
@@ -52,13 +55,13 @@ const KEYS_SOUGHT_TOGETHER_MIN: usize = 4;
 pub type Values = BTreeMap<Bytes, Option<Value>>;
 
 /// Like `Values`, but borrowed. The keys ascend.
-pub type SortedRecords<'a> = Vec<(&'a [u8], Record<'a>)>;
+pub type SortedRecords<'a> = Vec<(&'a [u8], Record<'a>, Option<IncrementId>)>;
 
 pub fn records_of(values: &Values) -> SortedRecords<'_> {
     let records = values.iter().map(|(key, value)| match value {
-        None => (&key[..], Record::Tombstone),
-        Some(Value { expires, content_type, bytes, .. }) => {
-            (&key[..], Record::Value { expires: *expires, content_type, value: bytes })
+        None => (&key[..], Record::Tombstone, None),
+        Some(Value { expires, content_type, bytes, increment, .. }) => {
+            (&key[..], Record::Value { expires: *expires, content_type, value: bytes }, *increment)
         }
     });
     records.collect()
@@ -114,6 +117,7 @@ impl Effect {
 struct NewVersion<'a> {
     key: &'a [u8],
     record: Record<'a>,
+    increment: Option<IncrementId>,
     /// The value that it replaces, with its size.
     old: Option<Found<usize>>,
 }
@@ -183,8 +187,11 @@ fn store_batch<'b>(
     checked: Vec<CheckedWrite>,
     mut targets: Targets<'b>,
 ) -> Result<(), StateError> {
-    for (write, checked) in batch.writes.iter().zip(checked) {
+    let marks_increments = tx.state.has(Capability::MarkedIncrements);
+    for ((write, checked), position) in batch.writes.iter().zip(checked).zip(0..) {
         let Some(record) = checked.effect.record() else { continue };
+        let is_marked = marks_increments && checked.sum.is_some();
+        let increment = is_marked.then_some(IncrementId { index: tx.index(), position });
         let Target { layer, row, changes, .. } =
             &mut **targets.get_mut(&write.collection).expect("every target was looked up");
         let old = checked.old.map(|old| old.map(|value| value.bytes));
@@ -194,7 +201,7 @@ fn store_batch<'b>(
             row,
             tx.index(),
             Visible::AtOnce,
-            NewVersion { key: &write.key, record, old },
+            NewVersion { key: &write.key, record, increment, old },
         )?;
         tx.rows.insert(put);
         changes.push((&write.key, change));
@@ -356,7 +363,7 @@ pub fn write_records(
     let mut checked = Vec::with_capacity(records.len());
     let mut written = ScanBudget::default();
     let mut obsolete_bytes = 0_u64;
-    for (key, record) in records {
+    for (key, record, increment) in records {
         let is_equal = Cell::new(false);
         let old_file_bytes = Cell::new(0);
         let old_type_bytes = Cell::new(0);
@@ -397,7 +404,7 @@ pub fn write_records(
             obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes.get());
         }
 
-        checked.push(NewVersion { key, record, old });
+        checked.push(NewVersion { key, record, increment, old });
     }
     tx.count_metadata(lookup.range_bytes);
     drop(lookup);
@@ -424,7 +431,7 @@ fn has_no_rows_among(
     if records.len() < KEYS_SOUGHT_TOGETHER_MIN {
         return Ok(false);
     }
-    let Some(((first, _), (last, _))) = records.first().zip(records.last()) else {
+    let Some(((first, ..), (last, ..))) = records.first().zip(records.last()) else {
         return Ok(false);
     };
     for layer in read_view.layers.iter().map(|reference| reference.layer) {
@@ -454,7 +461,8 @@ pub fn renew_version(
     };
     let (content_type, value) = &old.taken;
     let record = Record::Value { expires: old.expires, content_type, value };
-    let renewed = NewVersion { key, record, old: Some(old.map(|_| value.len())) };
+    let increment = old.increment;
+    let renewed = NewVersion { key, record, increment, old: Some(old.map(|_| value.len())) };
     store_sorted(tx, id, layer, tx.index(), Visible::AtOnce, vec![renewed])
 }
 
@@ -486,7 +494,7 @@ fn prepare(
     row: &mut Layer,
     index: Index,
     visible: Visible,
-    NewVersion { key, record, old }: NewVersion<'_>,
+    NewVersion { key, record, increment, old }: NewVersion<'_>,
 ) -> Result<(Change, ChainedPut), StateError> {
     let stamp = times::stamp(tx, layer, visible, old.as_ref().map(|old| old.published))?;
 
@@ -535,7 +543,7 @@ fn prepare(
     }
 
     let version = record_row(layer, key, index);
-    let encoded = stored::encode_record(record, stamp);
+    let encoded = stored::encode_version(record, stamp, increment);
     Ok((change, tx.rows.chain_put(Family::Records, version, encoded)))
 }
 

@@ -10,9 +10,13 @@
 //! | base | ours | theirs | result |
 //! |---|---|---|---|
 //! | A | any | A | no difference: only ours may have changed the key |
-//! | A | B | B | no difference: both made the same change |
+//! | A | B | B | no difference if both made the same change |
 //! | A | A | B | a difference |
 //! | A | B | C | a *conflict*, unless the rules of the merge resolve it |
+//!
+//! An increment is the same change only as itself. If each side takes 1 from 10, both have 9, but
+//! the sum of their changes is 8. So equal values are a conflict if an increment has computed one
+//! of them, and not the other.
 
 use std::collections::BTreeMap;
 
@@ -92,6 +96,10 @@ impl Resolver {
         }
     }
 
+    fn choice(&self, key: &Bytes) -> Choice {
+        self.by_key.get(key).copied().unwrap_or(self.otherwise)
+    }
+
     /// The value of a key that both sides have changed, and the choice if it has needed one.
     fn resolve(
         &self,
@@ -99,7 +107,7 @@ impl Resolver {
         sides: [&Option<Value>; 3],
         work_bytes: &WorkBytes,
     ) -> Result<(Option<Value>, Option<Choice>), Conflict> {
-        let choice = self.by_key.get(key).copied().unwrap_or(self.otherwise);
+        let choice = self.choice(key);
         if self.by_field
             && let [Some(base), Some(ours), Some(theirs)] = sides
         {
@@ -205,8 +213,12 @@ impl Comparison {
         let read = 3 * key.len() + values.map(Value::size).sum::<usize>();
         work_bytes.add(read);
         let (theirs, is_conflict, choice) = match &base {
-            _ if is_same(&ours, &theirs) => return Ok((None, None)),
             Some(base) if is_same(base, &theirs) => return Ok((None, None)),
+            Some(_) if is_equal_by_chance(&ours, &theirs) => match self.resolver.choice(key) {
+                Choice { side: OnConflict::Refuse, .. } => (theirs, true, None),
+                choice => return Ok((None, Some(choice))),
+            },
+            _ if is_same(&ours, &theirs) => return Ok((None, None)),
             Some(base) if !is_same(base, &ours) => {
                 match self.resolver.resolve(key, [base, &ours, &theirs], work_bytes) {
                     Ok((resolved, choice)) if is_same(&resolved, &ours) => {
@@ -230,6 +242,13 @@ fn is_same(one: &Option<Value>, other: &Option<Value>) -> bool {
     (one.bytes == other.bytes || are_equal_files(one, other))
         && one.content_type == other.content_type
         && (one.expires == other.expires || is_shifted)
+}
+
+/// Whether two values are equal, although an increment has computed only one of them, or each was
+/// computed by another one.
+fn is_equal_by_chance(one: &Option<Value>, other: &Option<Value>) -> bool {
+    let increment = |side: &Option<Value>| side.as_ref().and_then(|value| value.increment);
+    increment(one) != increment(other) && is_same(one, other)
 }
 
 fn are_equal_files(one: &Value, other: &Value) -> bool {

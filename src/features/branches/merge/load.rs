@@ -308,7 +308,7 @@ fn stage_run(
     for (key, action) in run.writes() {
         let record = loaded_record(tx, action, default_type)?;
         part.require_size(&layer, key, record.value_bytes())?;
-        records.push((key, record));
+        records.push((key, record, None));
     }
     if let Some(key) = window::first_staged(tx, id, &layer, &records)? {
         let message = format!("an earlier run has the {}", part.shown(key));

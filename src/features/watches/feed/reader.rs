@@ -434,7 +434,7 @@ impl Reader<'_> {
         let content_type = content_type.to_owned();
         let bytes = row.slice_ref(value);
         let published = self.lookup.publications.of_row([], span.layer, version, stamp)?;
-        Ok(Value { version, published, expires, content_type, bytes })
+        Ok(Value { version, published, expires, content_type, bytes, increment: None })
     }
 
     /// Reports every record of a collection that enters the feed, from the key of the cursor on.

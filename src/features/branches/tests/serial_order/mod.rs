@@ -127,6 +127,12 @@ impl<'a> Run<'a> {
         assert_eq!(reply.as_ref().err(), effect.as_ref().err(), "{write:?}");
         let after = effect.unwrap_or(before.clone());
         let written = model::changed_keys(&before, &after);
+        for key in &written {
+            match write {
+                ClientWrite::Increment(_) => self.setup.incremented.insert(key),
+                _ => self.setup.incremented.remove(key),
+            };
+        }
         if written.iter().any(|key| self.operation.exclusive_keys.contains(key)) {
             self.justified.push(Code::MergeConflict);
         }

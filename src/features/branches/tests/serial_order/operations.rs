@@ -1,5 +1,6 @@
 //! The table of large writes: the commands of each, and its effect if it ran alone.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -20,13 +21,13 @@ pub const OPERATIONS: &[Operation] = &[
     Operation {
         name: "merge --ours",
         commands: |_, setup| merge(setup, "default/d", OnConflict::Ours.into()),
-        effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Ours),
+        effect: |setup, ours| three_way(setup, ours, OnConflict::Ours),
         ..MERGE
     },
     Operation {
         name: "merge --theirs",
         commands: |_, setup| merge(setup, "default/d", OnConflict::Theirs.into()),
-        effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Theirs),
+        effect: |setup, ours| three_way(setup, ours, OnConflict::Theirs),
         ..MERGE
     },
     Operation {
@@ -35,7 +36,7 @@ pub const OPERATIONS: &[Operation] = &[
         commands: |_, setup| {
             merge(setup, "default/c", MergeOptions { update: true, ..OnConflict::Theirs.into() })
         },
-        effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Theirs),
+        effect: |setup, ours| three_way(setup, ours, OnConflict::Theirs),
         ..MERGE
     },
     RESET,
@@ -69,7 +70,7 @@ pub const OPERATIONS: &[Operation] = &[
     Operation {
         name: "revert --theirs",
         commands: |replica, setup| revert(replica, setup, OnConflict::Theirs),
-        effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Theirs),
+        effect: |setup, ours| three_way(setup, ours, OnConflict::Theirs),
         ..MERGE
     },
 ];
@@ -78,7 +79,7 @@ const MERGE: Operation = Operation {
     name: "merge",
     target_is_clone: false,
     commands: |_, setup| merge(setup, "default/d", OnConflict::Refuse.into()),
-    effect: |setup, ours| three_way(&setup.base, ours, &setup.theirs, OnConflict::Refuse),
+    effect: |setup, ours| three_way(setup, ours, OnConflict::Refuse),
     exclusive_keys: &[],
 };
 
@@ -117,6 +118,8 @@ pub struct Setup {
     base: Values,
     base_index: Index,
     theirs: Values,
+    /// The keys of `c` whose last write was an increment.
+    pub incremented: BTreeSet<Key>,
     /// 0: as many as fit an entry.
     step_rows: u32,
 }
@@ -145,7 +148,13 @@ impl Setup {
             fill(replica, "c", &case.ours);
         }
         fill(replica, "d", &case.theirs);
-        Setup { base: case.base.clone(), base_index, theirs: case.theirs.clone(), step_rows }
+        Setup {
+            base: case.base.clone(),
+            base_index,
+            theirs: case.theirs.clone(),
+            incremented: BTreeSet::new(),
+            step_rows,
+        }
     }
 }
 
@@ -234,14 +243,14 @@ fn load(
 }
 
 fn three_way(
-    base: &Values,
+    Setup { base, theirs, incremented, .. }: &Setup,
     ours: &Values,
-    theirs: &Values,
     on_conflict: OnConflict,
 ) -> Result<Values, Code> {
     let mut taken = Vec::new();
     for key in KEYS.iter().filter(|key| theirs.get(*key) != base.get(*key)) {
-        let is_conflict = ours.get(key) != base.get(key) && ours.get(key) != theirs.get(key);
+        let is_same_change = ours.get(key) == theirs.get(key) && !incremented.contains(key);
+        let is_conflict = ours.get(key) != base.get(key) && !is_same_change;
         match on_conflict {
             OnConflict::Refuse if is_conflict => return Err(Code::MergeConflict),
             OnConflict::Ours if is_conflict => {}
