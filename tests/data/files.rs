@@ -40,7 +40,7 @@ fn files_keep_their_bytes_through_clones_merges_ranges_and_exports() {
     run(&cluster, "mkdir -p tree/d; for size in 0 1 65536 65537 1M 4194305 20M; do random tree/d/$size $size; done
          ratoon import tree default/c --create; ratoon tag create default/c first; cp -r tree first
          ratoon clone default/c default/d; echo more >>tree/d/20M; rm tree/d/1M
-         ratoon import tree default/d --replace");
+         ratoon import tree default/d --replace --max-removed 1");
     assert_eq!(
         run(&cluster, "ratoon diff default/d 2>/dev/null | cut -f 2 || true"),
         "d/1M\nd/20M\n"

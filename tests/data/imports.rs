@@ -3,7 +3,8 @@
 use std::io::{Read, Write};
 use std::time::Duration;
 
-use ratoon_client::import::{Feed, Options, RecordRef};
+use ratoon_api::v1;
+use ratoon_client::import::{Feed, Mode, Options, RecordRef, Replacement};
 use ratoon_client::{Client, Code, CollectionName, Failure, Note};
 use tokio_util::sync::CancellationToken;
 
@@ -24,11 +25,72 @@ fn a_pipe_that_breaks_off_removes_nothing() {
         lines old 1 1 9 >old; write c old
         ratoon export c - --format jsonl >whole
         head -5 whole | ratoon import - c --format jsonl --replace 2>&1 | grep 'not a whole export'
-        head -5 old | write c - --replace 2>&1 | grep 'a pipe does not show'
+        head -5 old | write c - --replace 2>&1 | grep 'may be incomplete'
         expect old
         ratoon put c other 1; cat whole | ratoon import - c --format jsonl --replace; expect old
         head -5 old | tee new | write c - --replace --max-removed 4; expect new";
     run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
+fn input_that_does_not_mark_its_end_removes_at_most_a_tenth() {
+    let steps = r#"
+        lines old 1 1 20 >old; write c old; head -17 old >cut; gzip -k cut
+        (echo id,v; seq -f %06g,new 17) >cut.csv; tr , '\t' <cut.csv >cut.tsv
+        array() { paste -s -d , | sed 's/.*/[&]/'; }
+        head -9 cut | array >1.json; tail -8 cut | array >2.json; array <cut >whole.json
+        mkdir tree; (cd tree; touch $(seq -f %06g 17))
+        refuse() {
+          ratoon import $1 c --replace "${@:2}" <cut 2>&1 | grep '3 of 20 records would be removed, the limit is 2'
+          expect old
+        }
+        for input in cut cut.gz cut.csv cut.tsv - '1.json 2.json'; do refuse "$input" --key id; done
+        refuse tree; refuse cut.csv --key id --non-atomic; refuse cut --key id --dry-run
+
+        head -18 old >most; write c most --replace; expect most
+        for whole in 'cut c --max-removed 3' 'whole.json c' "cut c --digest sha256:$(sha256sum <cut | cut -c -64)"; do
+          write c old; ratoon import $whole --key id --replace; expect cut
+        done"#;
+    run(&Cluster::of_one(&[]), steps);
+}
+
+#[test]
+fn the_library_and_the_api_remove_at_most_a_tenth_by_default() {
+    let cluster = Cluster::of_one(&[]);
+    run(&cluster, "lines old 1 1 20 >old; write c old");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = cluster.client(1);
+        for mode in [Mode::Atomic, Mode::Batches] {
+            let replace = Some(Replacement::default());
+            let options = Options { mode, replace, ..Options::default() };
+            let source =
+                |feed: &mut Feed| feed.put(RecordRef { key: b"k", ..RecordRef::default() });
+            let refusal = client.import(&name(), options, source).await.unwrap_err();
+            assert_eq!(refusal.code, Code::TooManyRemoved);
+        }
+
+        let begin = v1::BeginLoadRequest {
+            collection: Some((&name()).into()),
+            idle_ms: 600_000,
+            replace: Some(Replacement::default()),
+            ..Default::default()
+        };
+        let began_index = client.call(begin).await.unwrap().index;
+        let namespace = "default".to_owned();
+        let put = v1::loaded_record::Action::Put(v1::PutAction::default());
+        let records = vec![v1::LoadedRecord { key: "k".into(), action: Some(put) }];
+        let run = v1::LoadRequest {
+            namespace: namespace.clone(),
+            began_index,
+            records,
+            ..Default::default()
+        };
+        client.call(run).await.unwrap();
+        let end = v1::EndLoadRequest { namespace, began_index, records: 1, ..Default::default() };
+        client.call(end).await.unwrap();
+        wait_until_idle(&client).await;
+    });
+    run(&cluster, "ratoon delete c k; expect old");
 }
 
 #[test]
@@ -46,7 +108,7 @@ fn no_other_kind_of_partial_input_removes_records() {
         ratoon import 1.gz 2.gz c --key id --replace 2>&1 | grep 'not a whole export or archive'
         ratoon export c whole --format jsonl; head -5 whole >cut
         ratoon import cut c --key key --replace 2>&1 | grep 'not a whole export'
-        head -2 old | sed 's/.*/[&]/' | write c - --replace 2>&1 | grep 'a pipe does not show'
+        head -2 old | sed 's/.*/[&]/' | write c - --replace 2>&1 | grep 'may be incomplete'
         NO_PROXY=127.0.0.1 write c {url} --replace 2>&1 | grep 'announces no length'
         expect old"
     );

@@ -89,7 +89,7 @@ fn a_reader_never_sees_a_part_of_a_replacement_or_of_a_reset() {
              ratoon tag create default/c old >/dev/null
              read_all() {{ ratoon export default/c - --format lines 2>/dev/null | grep -o 'old\\|new' | uniq -c | xargs; }}
              (while [ ! -e stop ]; do read_all; done) & trap 'touch stop; wait' EXIT
-             write c new --replace; expect new; read_all
+             write c new --replace --max-removed 5000; expect new; read_all
              ratoon restore default/c@old >/dev/null 2>&1; expect old; read_all"
         ),
     );
@@ -127,7 +127,8 @@ fn of_two_replacements_of_an_empty_collection_only_one_remains() {
     // Usually both find the collection empty, and one then waits for the load of the other.
     let steps = "
         lines one 1 1 30000 >one; lines two 50001 1 80000 >two; ratoon collection create c
-        write c one --replace & write c two --replace & wait; ratoon scan c --count";
+        write c one --replace --max-removed 100% & write c two --replace --max-removed 100% & wait
+        ratoon scan c --count";
     let printed = script(&cluster, &format!("{FUNCTIONS}{steps}"));
     assert!(printed.contains("\n30000 records"), "{printed}");
 }

@@ -79,8 +79,9 @@ pub struct Plan {
     pub bad_lines: Listing,
     /// Symbolic links, pipes, sockets and devices, which are always skipped.
     pub special: Listing,
-    /// A pipe has delivered a format that does not mark its end.
-    pub may_be_truncated: bool,
+    /// The input is one file whose format marks its end. Nothing shows that a directory or a list
+    /// of files is complete. Compression does not count either: its input may have been truncated.
+    pub marks_its_end: bool,
     /// CSV files whose last value may be truncated.
     pub unterminated: Listing,
     /// The bad lines that have the key of an earlier line.
@@ -384,7 +385,7 @@ fn plan_documents(
             }
         }
 
-        plan.may_be_truncated |= source.is_pipe() && !documents.marks_its_end();
+        plan.marks_its_end = sources.len() == 1 && documents.marks_its_end();
         if documents.ends_within_field() {
             plan.unterminated.push(|| source.to_string());
         }

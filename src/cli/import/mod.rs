@@ -65,9 +65,9 @@ written again. Expired records (--format jsonl) are skipped and counted.
 Records of the collection that are not in the input remain, unless you pass --replace. Together with
 --prefix, --replace removes only records with that prefix. It needs only the grant NS=write.
 
-If JSON lines or CSV come from a pipe, --replace removes records only if you also pass
---max-removed. A truncated input in these formats looks complete, and would remove the records that
-it lacks.
+Most inputs look complete when a part is missing, so --replace fails rather than remove more than 10%
+of the records. There is no such limit for a single file that is a JSON array, a JSON object or an
+export in the format jsonl, or that has a --digest. --max-removed sets another limit.
 
 An import is atomic, whatever its size: readers see all of its changes or none, and Ctrl-C cancels
 it. It fails if another client meanwhile writes one of its keys, or a key that --replace covers.
@@ -110,8 +110,8 @@ pub struct Arguments {
     #[arg(long)]
     format: Option<Format>,
     /// Prefix for all keys.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    prefix: OsString,
+    #[arg(long)]
+    prefix: Option<OsString>,
     /// Create the namespace and the collection if they do not exist.
     #[arg(long)]
     create: bool,
@@ -119,7 +119,7 @@ pub struct Arguments {
     #[arg(long)]
     replace: bool,
     /// Fail if --replace would remove more records than this: a number, or a share such as 5% of
-    /// the collection's records within --prefix.
+    /// the collection's records within --prefix [default: 10%, unless the input marks its end].
     #[arg(long, value_name = "RECORDS", requires = "replace", value_parser = parse::removed_max)]
     max_removed: Option<RemovedMax>,
     /// Write in separate batches, not atomically. Readers then see partial results, and concurrent
@@ -151,7 +151,7 @@ impl Arguments {
         Arguments {
             paths,
             target,
-            prefix,
+            prefix: Some(prefix),
             key: Vec::new(),
             object: false,
             format: None,
@@ -170,7 +170,17 @@ impl Arguments {
 
     /// The prefix within which it removes all other records; `None` if it removes none.
     pub fn replaced_prefix(&self) -> Result<Option<Bytes>, CliError> {
-        self.replace.then(|| parse::key_bound(&self.prefix, false)).transpose()
+        self.replace.then(|| self.prefix()).transpose()
+    }
+
+    fn prefix(&self) -> Result<Bytes, CliError> {
+        let Some(prefix) = &self.prefix else { return Ok(Bytes::new()) };
+        // An unset variable in a script must not widen the replacement to all keys.
+        if prefix.is_empty() && self.replace {
+            let hint = "omit it to replace the whole collection";
+            return Err(CliError::usage("--prefix is empty", hint));
+        }
+        parse::key_bound(prefix, false)
     }
 
     /// How long a collection keeps what this import replaces.
@@ -259,7 +269,7 @@ fn way_back(
 }
 
 async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, CliError> {
-    let prefix = parse::key_bound(&arguments.prefix, false)?;
+    let prefix = arguments.prefix()?;
     let mut options = Options { note: arguments.note.note()?, ..Options::default() };
     if arguments.non_atomic {
         options.mode = Mode::Batches;
@@ -287,8 +297,9 @@ async fn prepare(context: &Context, arguments: &Arguments) -> Result<Prepared, C
     }
 
     if arguments.replace {
-        let default_max = checked.plan.may_be_truncated.then_some(RemovedMax::Records(0));
-        let removed_max = arguments.max_removed.or(default_max);
+        // Any other input gets the default limit of the importer.
+        let is_complete = checked.plan.marks_its_end || arguments.digest.is_some();
+        let removed_max = arguments.max_removed.or(is_complete.then_some(RemovedMax::ALL));
         let replacement = Replacement { prefix: prefix.clone(), removed_max, allow_empty: false };
         replacement.check_input(checked.plan.records)?;
         options.replace = Some(replacement);
@@ -331,7 +342,7 @@ impl Prepared {
         let mode = self.options.mode;
         if mode == Mode::Batches
             && let Some(replacement) = &self.options.replace
-            && replacement.removed_max.is_some()
+            && replacement.removed_max != Some(RemovedMax::ALL)
         {
             // The importer checks the limit only after its puts, and plain batches cannot be rolled
             // back.
@@ -385,7 +396,7 @@ fn with_hint(error: CliError, arguments: &Arguments) -> CliError {
             "run it again; --non-atomic overwrites what other clients write"
         }
         Some(Code::TooManyRemoved) if arguments.max_removed.is_none() => {
-            "a pipe does not show whether its writer has failed; import a file, or set a limit with --max-removed"
+            "the input may be incomplete; if it is not, pass a higher limit than 10% with --max-removed"
         }
         Some(Code::TooManyRemoved) => "check that the input is complete, or raise --max-removed",
         _ => return error,

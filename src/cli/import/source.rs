@@ -27,7 +27,6 @@ pub struct Source {
     path: PathBuf,
     /// A copy of stdin or of a pipe.
     copy: Option<Spool>,
-    is_pipe: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -57,11 +56,9 @@ pub fn is_stdin(path: &Path) -> bool {
 
 impl Source {
     pub fn new(path: &Path) -> Result<Source, CliError> {
-        let mut source = Source { path: path.to_owned(), copy: None, is_pipe: false };
+        let mut source = Source { path: path.to_owned(), copy: None };
         if let Some(stream) = source.stream().map_err(|cause| source.unreadable(cause))? {
             source.copy = Some(source.spool(stream)?);
-            let is_redirected_file = is_stdin(path) && Path::new("/dev/stdin").is_file();
-            source.is_pipe = !is_redirected_file;
         }
         Ok(source)
     }
@@ -69,7 +66,7 @@ impl Source {
     /// Whether it is empty, but has the name of a compressed file.
     pub fn is_empty_archive(&self) -> bool {
         let is_archive = self.path.extension().is_some_and(|it| it == "gz" || it == "zst");
-        is_archive && !self.is_pipe && self.path.metadata().is_ok_and(|file| file.len() == 0)
+        is_archive && self.copy.is_none() && self.path.metadata().is_ok_and(|file| file.len() == 0)
     }
 
     /// Opens the source if it is stdin or a pipe. Returns `None` for a file, which can be read
@@ -106,12 +103,6 @@ impl Source {
 
     fn unreadable(&self, cause: io::Error) -> CliError {
         CliError::file(format!("could not read {self}"))(cause)
-    }
-
-    /// Whether the source is a pipe. Its input may be truncated, because the EOF looks the same
-    /// whether the writer has finished or failed.
-    pub fn is_pipe(&self) -> bool {
-        self.is_pipe
     }
 
     /// The file's identity, size and modification time, which change when somebody writes or
@@ -251,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_stream_is_copied_whole_to_memory_or_to_a_file() {
-        let stdin = Source { path: "-".into(), copy: None, is_pipe: false };
+        let stdin = Source { path: "-".into(), copy: None };
         for size in [0, SMALL_BYTES_MAX - 1, SMALL_BYTES_MAX, 2 * SMALL_BYTES_MAX + 1] {
             let bytes: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
             let spool = stdin.spool(&bytes[..]).unwrap();

@@ -46,12 +46,13 @@ impl Importer {
     pub(super) async fn begin(
         client: &Client,
         collection: &CollectionName,
-        options: Options,
+        mut options: Options,
     ) -> Result<Importer, Failure> {
         // A stale comparison could skip a record that differs.
         let client = client.with_consistency(Consistency::Linearizable);
-        if let Some(replacement) = &options.replace {
+        if let Some(replacement) = &mut options.replace {
             replacement.validate()?;
+            replacement.set_default_limit();
         }
 
         let sink = match options.mode {

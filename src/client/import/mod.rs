@@ -71,7 +71,8 @@ pub enum Mode {
 pub struct Options {
     /// How it writes.
     pub mode: Mode,
-    /// Which records to remove if the input lacks them. With `None`, they all stay.
+    /// Which records to remove if the input lacks them. With `None`, they all stay. By default, the
+    /// import fails rather than remove more than a tenth; [`RemovedMax::ALL`] lifts that limit.
     pub replace: Option<Replacement>,
     /// The message and author for the log entry of an atomic import.
     pub note: Note,
@@ -160,6 +161,8 @@ impl Counts {
 
     /// Fails if a replacement with these counts exceeds its limits.
     pub fn check(&self, replacement: &Replacement) -> Result<(), Failure> {
+        let mut replacement = replacement.clone();
+        replacement.set_default_limit();
         replacement.check_input(self.records())?;
         let removed = self.removed_records;
         let existing = self.unchanged_records + self.changed_records + removed;

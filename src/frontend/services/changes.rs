@@ -126,6 +126,17 @@ impl Changes for Services {
             .await
     }
 
+    async fn begin_load(
+        &self,
+        client: Caller,
+        mut request: BeginLoadRequest,
+    ) -> Result<BeginLoadResponse, Failure> {
+        if let Some(replacement) = &mut request.replace {
+            replacement.set_default_limit();
+        }
+        self.execute(&client, request).await
+    }
+
     async fn describe_merge(
         &self,
         client: Caller,

@@ -585,7 +585,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
             prefix: It is added to each key.
             replace: Remove all other records with the prefix.
             max_removed: Fail with the code ``too_many_removed`` rather than remove more records: a number, or
-                a share like ``"5%"`` of the records with the prefix.
+                a share of the records with the prefix. By default ``"10%"``, or with `allow_empty` ``"100%"``.
             allow_empty: Replace even if there are no `records`. Otherwise that fails with ``empty_input``.
 
         Raises:

@@ -101,7 +101,7 @@ def test_an_import_is_in_the_log_and_can_be_undone_beyond_the_history(ratoon_clu
     db[name].create(history=0)
     for count, message in [(3, "first"), (2, "one batch"), (12_000, "a load")]:
         path.write_text("".join(f'{{"id": {number}, "of": {count}}}\n' for number in range(count)))
-        command(ratoon_cluster, "import", str(path), name, "--key=id", "--replace", "-m", message)
+        command(ratoon_cluster, "import", str(path), name, "--key=id", "--replace", "--max-removed=1", "-m", message)
     entries = list(db[name].log())
     assert [(entry.kind, entry.message) for entry in entries] == [("import", text) for text in ("a load", "one batch", "first")]
     assert [db[name].at(entry.undo_index).count() for entry in entries[:2]] == [2, 3]

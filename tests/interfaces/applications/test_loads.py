@@ -40,6 +40,13 @@ def test_the_limit_of_removals_may_be_a_share(prices):
     assert prices.load(kept, replace=True, max_removed="50%").removed == 2
 
 
+def test_a_load_removes_at_most_a_tenth_unless_it_may_remove_all(prices):
+    with pytest.raises(ratoon.Error) as refused:
+        prices.load(list(prices.items())[:3], replace=True)
+    assert (refused.value.code, prices.count()) == ("too_many_removed", 4)
+    assert prices.load([], replace=True, allow_empty=True).removed == 4
+
+
 def test_an_input_that_raises_is_not_taken_for_a_whole_one(prices):
     def failing():
         for number in range(6_000):

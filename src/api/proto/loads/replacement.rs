@@ -16,7 +16,21 @@ pub struct Removals {
     pub removed: u64,
 }
 
+impl RemovedMax {
+    /// No limit, for an input that is known to be complete.
+    pub const ALL: RemovedMax = RemovedMax::PartsPerMillion(MILLION);
+}
+
 impl Replacement {
+    /// Limits the removals to a tenth, unless the caller has set a limit or accepts even an empty
+    /// input: most inputs look complete when they are truncated. Call it before the request is
+    /// proposed, because in the Raft log a replacement without a limit has none.
+    pub fn set_default_limit(&mut self) {
+        if self.removed_max.is_none() && !self.allow_empty {
+            self.removed_max = Some(RemovedMax::PartsPerMillion(MILLION / 10));
+        }
+    }
+
     pub fn validate(&self) -> Result<(), Failure> {
         if !self.prefix.is_empty() {
             validate_key(&self.prefix)?;
