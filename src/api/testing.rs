@@ -41,6 +41,7 @@ fn value_of(field: &FieldDescriptor, namespace: &str) -> Option<Value> {
         ("CreateCloneRequest", "source" | "target", _) | ("DiffRequest", "from", _) => text(&scope),
         ("StartReplicationRequest", "source", _) => text(&scope),
         ("MergeRequest" | "CancelMergeRequest", "target", _) => None,
+        ("DeleteRangeRequest", "all", _) => Some(Value::Bool(true)),
         ("CancelMergeRequest", "began_index", _) => Some(Value::U64(1)),
         // It would replace the certificate authority of the test.
         ("RotateAuthorityRequest", "grace_ms", _) => Some(Value::U64(u64::MAX)),

@@ -79,7 +79,7 @@ impl Arguments {
     pub fn deletion(&self) -> Result<Deletion, CliError> {
         let collection = self.target.collection.clone();
         let bound = |text| parse::key_bound(text, self.key_hex);
-        let KeyBounds { start, end } = match (&self.key, &self.prefix, &self.range[..]) {
+        let bounds = match (&self.key, &self.prefix, &self.range[..]) {
             (Some(key), _, _) if self.recursive => {
                 KeyBounds::of_prefix(parse::directory(key, self.key_hex)?)
             }
@@ -93,10 +93,11 @@ impl Arguments {
             (None, None, _) => KeyBounds::default(),
         };
         // An unset variable in a script must not widen the range to all keys.
-        if start.is_empty() && end.is_empty() && !self.all {
+        if bounds.is_everything() && !self.all {
             let message = "this selects every key of the collection";
             return Err(CliError::usage(message, "pass --all instead if you mean that"));
         }
+        let KeyBounds { start, end } = bounds;
         Ok(Deletion::Range(DeleteRange { collection, start, end }))
     }
 }
@@ -133,7 +134,12 @@ pub async fn run(context: &Context, arguments: Arguments) -> Result<(), CliError
         }
         Deletion::Range(range) => {
             let history = undo::history(&client, name).await?;
-            let Some(index) = client.delete_range(&range).await? else {
+            let index = if arguments.all {
+                Some(client.delete_all(name).await?)
+            } else {
+                client.delete_range(&range).await?
+            };
+            let Some(index) = index else {
                 let shown = format!("{name} has no records in that range");
                 return undo::report(context, json!({"records": 0, "index": null}), &shown, []);
             };

@@ -23,7 +23,8 @@ use super::{describe, parse};
 const EXAMPLES: &str = "\
 Afterwards, each name shows the records that it showed at the revision. Collections that were dropped
 or renamed since return with their tags, and newer ones are dropped. Records that have expired stay
-expired. Without a revision, it brings back what was dropped last under that name.
+expired. Without a revision, it undoes the drop of that name. If there were several drops, or there
+were no records, it lists the revisions to choose from instead.
 
 A restore is atomic, and `ratoon revert` undoes it. It also undoes all later writes. To keep these,
 limit it to some keys, or revert the one change that was wrong.

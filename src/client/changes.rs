@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_api::proto::{failure_from_proto, v1};
 use ratoon_api::types::{
-    Code, Consistency, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name, Note, Retry,
-    Revision, Scope,
+    Code, CollectionName, Consistency, Failure, Index, KeyBounds, MergeOptions, MergeRules, Name,
+    Note, Retry, Revision, ScanOptions, ScanShow, Scope,
 };
 use tonic::Streaming;
 
@@ -47,7 +47,7 @@ pub struct WatchOptions {
 /// What [`Client::restore`] returns to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestoreOptions {
-    /// The earlier revision. [`Revision::Now`] means just before the scope was last dropped.
+    /// The earlier revision. [`Revision::Now`] means just before the scope was dropped.
     pub revision: Revision,
     /// In a collection, restore only these keys.
     pub bounds: KeyBounds,
@@ -327,7 +327,9 @@ impl Client {
     /// # Errors
     ///
     /// [`Code::BelowGcHorizon`] if the revision is no longer readable. [`Code::HasDependants`] if the
-    /// restore would drop a collection that has tags.
+    /// restore would drop a collection that has tags. [`Code::ConditionFailed`] if there is no
+    /// revision, and the scope has had several drops, or had no records. [`Code::RecordNotFound`]
+    /// if the bounds contain no record, neither now nor at the revision.
     pub async fn restore(
         &self,
         scope: impl Into<Scope>,
@@ -338,14 +340,42 @@ impl Client {
         let request = v1::RestoreRequest {
             scope: scope.to_string(),
             revision: (&revision).into(),
-            start: bounds.start,
-            end: bounds.end,
+            start: bounds.start.clone(),
+            end: bounds.end.clone(),
             source: source.as_ref().map(Scope::to_string).unwrap_or_default(),
             note: Some(note),
             ..Default::default()
         };
         let began = self.call(request).await?;
-        self.await_merge(&scope.namespace, began).await
+        let restored = self.await_merge(&scope.namespace, began).await?;
+
+        // A key that was deleted more than once is easily sought at the wrong revision.
+        if let Some(collection) = scope.collection()
+            && bounds != KeyBounds::default()
+            && restored.changed == 0
+        {
+            self.require_records(&collection, bounds).await?;
+        }
+        Ok(restored)
+    }
+
+    /// Fails if a restore has left a range of keys empty.
+    async fn require_records(
+        &self,
+        collection: &CollectionName,
+        KeyBounds { start, end }: KeyBounds,
+    ) -> Result<(), Failure> {
+        let options = ScanOptions { start, end, show: ScanShow::Keys, ..ScanOptions::default() };
+        let client = self.with_consistency(Consistency::Linearizable);
+        let mut pages = client.scan_pages(collection, options);
+        while let Some(page) = pages.next(1).await? {
+            if !page.records.is_empty() {
+                return Ok(());
+            }
+        }
+        let message = format!("{collection} had no such record then, or it has expired since");
+        let hint = format!("nothing was changed; `ratoon log {collection} KEY` lists the versions");
+        Err(Failure::new(Code::RecordNotFound, message).hint(hint))
     }
 
     /// Undoes the entry at `index` in the [`log`](Client::log) of

@@ -151,12 +151,37 @@ impl Client {
         written.existed.first().copied().ok_or_else(|| missing("result for the key"))
     }
 
-    /// Deletes a range of keys in constant time; without bounds, all keys. Returns the log index, which
+    /// Deletes a range of keys in constant time. Returns the log index, which
     /// [`revert`](Client::revert) takes, or `None` if the range had no records.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::InvalidArgument`] if the bounds select every key: see [`delete_all`](Client::delete_all).
     pub async fn delete_range(&self, range: &DeleteRange) -> Result<Option<Index>, Failure> {
         let request = v1::DeleteRangeRequest::from(range);
+        // A node of 0.5 would empty the collection.
+        request.require_range_or_all()?;
         let deleted = self.call(request).await?;
         Ok((!deleted.was_empty).then_some(deleted.index))
+    }
+
+    /// Empties a collection in constant time. Returns the log index, which
+    /// [`revert`](Client::revert) takes.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::Incompatible`] if the node runs ratoon 0.5. Nothing is deleted then.
+    pub async fn delete_all(&self, collection: &CollectionName) -> Result<Index, Failure> {
+        let collection = Some(collection.into());
+        let request = v1::DeleteRangeRequest { collection, all: true, ..Default::default() };
+        match self.call(request).await {
+            Ok(deleted) => Ok(deleted.index),
+            Err(failure) if failure.code == Code::Incompatible => Err(failure.hint(
+                "nothing was deleted; nodes before 0.6 lack the field `all`, so upgrade them, or \
+                 empty the collection with a client of their release",
+            )),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Executes a batch atomically and exactly once. It may span collections, but contain each key

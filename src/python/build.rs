@@ -15,6 +15,7 @@ from typing import Literal, Optional, TypedDict, Union
 
 const METHODS_HEAD: &str = r#""""The methods of the API. It is generated from `proto/ratoon/v1`."""
 
+from types import EllipsisType
 from typing import Any, Optional, Union
 
 from . import v1
@@ -72,7 +73,12 @@ fn method(rpc: &Rpc) -> String {
             kind => kind.to_owned(),
         };
         let star = if parameters.is_empty() { "        *,\n" } else { "" };
-        parameters += &format!("{star}        {parameter}: Optional[{kind}] = None,\n");
+        // `message_from` refuses None for a precondition.
+        let declaration = match name {
+            "condition" | "if_unchanged_since" => format!("Union[{kind}, EllipsisType] = ..."),
+            _ => format!("Optional[{kind}] = None"),
+        };
+        parameters += &format!("{star}        {parameter}: {declaration},\n");
         entries += &format!("{name:?}: {parameter}, ");
         text += &comment(&field.parent_file(), field.path(), &format!("\n        {parameter}:\n"));
     }

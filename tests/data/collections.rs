@@ -176,14 +176,7 @@ fn a_collection_can_be_renamed_truncated_dropped_and_restored() {
         let described = described.collection.expect("it is described");
         assert_eq!(described.settings.expect("it has settings").history_ms, Some(60_000));
         assert_eq!((described.records, described.inexact), (2, false), "a range was deleted");
-        follower
-            .delete_range(&DeleteRange {
-                collection: new.clone(),
-                start: "".into(),
-                end: "".into(),
-            })
-            .await
-            .expect("it is truncated");
+        follower.delete_all(&new).await.expect("it is truncated");
         assert_eq!(records(&leader, "default/new", Revision::Now).await, "");
 
         follower.put(&new, "k", "1").await.expect("it is written");

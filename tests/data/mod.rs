@@ -1,5 +1,6 @@
 //! Records, files, collections, and what clients do with them.
 
+mod accidents;
 mod cancellation;
 mod collections;
 pub mod files;

@@ -51,16 +51,7 @@ async fn write_all_kinds(client: &Client, name: &CollectionName) {
                     DeleteRange { collection: name.clone(), start: "a5".into(), end: "b".into() };
                 client.delete_range(&range).await.unwrap();
             }
-            100 => {
-                _ = client
-                    .delete_range(&DeleteRange {
-                        collection: name.clone(),
-                        start: "".into(),
-                        end: "".into(),
-                    })
-                    .await
-                    .unwrap()
-            }
+            100 => _ = client.delete_all(name).await.unwrap(),
             rest if rest % 11 == 0 => _ = client.delete(name, key).await.unwrap(),
             _ => _ = client.put(name, key, value).await.unwrap(),
         }

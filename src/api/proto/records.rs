@@ -185,11 +185,30 @@ impl From<v1::DeleteRequest> for v1::BatchRequest {
     }
 }
 
+impl v1::DeleteRangeRequest {
+    /// Fails unless the request has either a range or `all`, so that an unset variable cannot empty
+    /// a collection. The rule is for clients: in the Raft log, no bounds mean all keys.
+    pub fn require_range_or_all(&self) -> Result<(), Failure> {
+        let bounds = KeyBounds { start: self.start.clone(), end: self.end.clone() };
+        if self.all && bounds != KeyBounds::default() {
+            return Err(invalid("`all` excludes `start` and `end`"));
+        }
+        if !self.all && bounds.is_everything() {
+            return Err(invalid("the range selects every key, but the field `all` is not set")
+                .hint(
+                    "to empty the collection, set `all` instead of `start` and `end`, or call \
+                 `delete_all` in Rust; clients before 0.6 must be upgraded for that",
+                ));
+        }
+        Ok(())
+    }
+}
+
 impl TryFrom<v1::DeleteRangeRequest> for DeleteRange {
     type Error = DecodeError;
 
     fn try_from(request: v1::DeleteRangeRequest) -> Result<Self, DecodeError> {
-        let v1::DeleteRangeRequest { collection, start, end, session: _ } = request;
+        let v1::DeleteRangeRequest { collection, start, end, .. } = request;
         let KeyBounds { start, end } = bounds_from(start, end)?;
         Ok(DeleteRange { collection: collection_from(collection)?, start, end })
     }
@@ -198,6 +217,7 @@ impl TryFrom<v1::DeleteRangeRequest> for DeleteRange {
 impl From<&DeleteRange> for v1::DeleteRangeRequest {
     fn from(range: &DeleteRange) -> Self {
         let DeleteRange { collection, start, end } = range.clone();
-        v1::DeleteRangeRequest { collection: Some((&collection).into()), start, end, session: None }
+        let collection = Some((&collection).into());
+        v1::DeleteRangeRequest { collection, start, end, ..Default::default() }
     }
 }

@@ -23,7 +23,7 @@ pub struct CloneCollection {
     pub settings: SettingsChange,
 }
 
-/// Deletes the keys from `start` up to `end`, exclusive.
+/// Deletes the keys from `start` up to `end`, exclusive. A client must set at least one bound.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeleteRange {
     /// The collection.
@@ -63,6 +63,16 @@ impl KeyBounds {
             return KeyBounds::of_prefix(key);
         }
         KeyBounds { end: [&key, &[0][..]].concat().into(), start: key }
+    }
+
+    /// Whether these are the bounds that a program computes from an empty prefix: from the lowest
+    /// key to no end, or to a character that programs append to a prefix to get its end.
+    pub fn is_everything(&self) -> bool {
+        const PREFIX_ENDS: [&str; 6] = ["", "~", "\x7f", "\u{ff}", "\u{ffff}", "\u{10ffff}"];
+        let is_from_first = matches!(self.start[..], [] | [0]);
+        let is_to_last = self.end.starts_with(&[0xff])
+            || PREFIX_ENDS.iter().any(|end| self.end == end.as_bytes());
+        is_from_first && is_to_last
     }
 
     /// Whether `key` is within the bounds.

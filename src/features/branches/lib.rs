@@ -10,5 +10,6 @@ pub mod tables;
 
 pub use compare::branch::{Direction, source_of};
 pub use compare::diff_pages::{Against, DiffOptions, diff};
+pub use compare::drops::require_faithful_restore;
 pub use compare::restore::Restore;
 pub use merge::{describe_merge, describe_merge_for, first_to_advance};

@@ -50,6 +50,22 @@ const VALUE_BYTES: usize = 64;
 const OBJECTS_MAX: usize = 3 * BATCH_WRITES_MAX + 2;
 const VALUES_MAX: usize = 4 * OBJECTS_MAX;
 
+/// The fields that guard a write or limit what it changes, without underscores. The JSON mapping of
+/// protobuf reads `null` as an absent field, so an unset variable would turn them off.
+const GUARDS: [&str; 11] = [
+    "condition",
+    "ifunchangedsince",
+    "fence",
+    "target",
+    "revision",
+    "start",
+    "end",
+    "prefix",
+    "records",
+    "partspermillion",
+    "grants",
+];
+
 /// The flags of a frame.
 const COMPRESSED: u8 = 1;
 const END_OF_STREAM: u8 = 2;
@@ -147,6 +163,9 @@ pub(super) async fn serve(
 
     let mut request = read_request(method, &call.head, body, &budget).await?;
     if encoding.is_json {
+        if method.effect != Effect::Read {
+            refuse_null_guards(&request)?;
+        }
         request = from_json(descriptor.input(), &request, &budget)?;
     }
     let mut responses = call
@@ -260,6 +279,40 @@ pub(super) fn from_json(
     drop((message, parsing));
     budget.receive(encoded.len())?;
     Ok(encoded.into())
+}
+
+/// Fails if one of the `GUARDS` is null, at any depth. It allocates nothing, unlike a parser.
+fn refuse_null_guards(json: &[u8]) -> Result<(), Failure> {
+    let mut last_string = &json[..0];
+    let mut string_start = None;
+    let mut bytes = json.iter().enumerate();
+    while let Some((position, byte)) = bytes.next() {
+        match (byte, string_start) {
+            (b'"', None) => string_start = Some(position + 1),
+            (b'"', Some(start)) => {
+                last_string = &json[start..position];
+                string_start = None;
+            }
+            (b'\\', Some(_)) => _ = bytes.next(),
+            // Outside strings, only `null` has this letter.
+            (b'n', None) => {
+                let field = std::mem::take(&mut last_string);
+                if is_guard(field) {
+                    let field = shortened(&field.escape_ascii());
+                    return Err(invalid(format!("the field `{field}` is null"))
+                        .hint("omit the field if the write does not need it"));
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// A field has two names, like `if_unchanged_since` and `ifUnchangedSince`.
+fn is_guard(field: &[u8]) -> bool {
+    let letters = field.iter().filter(|byte| **byte != b'_').map(u8::to_ascii_lowercase);
+    GUARDS.iter().any(|guard| guard.bytes().eq(letters.clone()))
 }
 
 /// The memory for the structure of a parsed document. Three bytes, `{},`, can become a message.
@@ -412,6 +465,21 @@ mod tests {
         assert_eq!(batch(""), Ok(BatchRequest::default()));
         for json in [r#"{"wrtes": []}"#, "{} {}", r#"{"writes": [{"put": {}, "delete": {}}]}"#] {
             assert_eq!(batch(json), Err(Code::InvalidArgument), "{json}");
+        }
+    }
+
+    #[test]
+    fn a_null_is_refused_only_in_a_field_that_guards_a_write() {
+        for json in [
+            r#"{"writes": [{"key": "\"", "condition" : null}]}"#,
+            r#"{"if_unchanged_since":null}"#,
+            r#"{"note": null, "ifUnchangedSince": null}"#,
+            r#"{"replace": {"parts_per_million": null}}"#,
+        ] {
+            assert!(refuse_null_guards(json.as_bytes()).is_err(), "{json}");
+        }
+        for json in [r#"{"tag": "end", "note": null}"#, r#"{"message": "\"end\": null"}"#] {
+            assert_eq!(refuse_null_guards(json.as_bytes()), Ok(()), "{json}");
         }
     }
 

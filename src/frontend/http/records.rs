@@ -144,7 +144,7 @@ enum Operation {
     Patch,
     Increment,
     Delete,
-    /// Writes nothing; only checks the precondition.
+    /// Writes nothing; only checks the precondition, which it must have.
     Check,
 }
 
@@ -159,7 +159,7 @@ struct BatchWrite {
     key: Option<String>,
     key_base64: Option<String>,
     /// The value is this JSON document.
-    #[serde(default, deserialize_with = "even_null")]
+    #[serde(default, deserialize_with = "present")]
     #[schemars(with = "Option<Value>")]
     json: Option<Box<serde_json::value::RawValue>>,
     /// The value is this text.
@@ -172,10 +172,16 @@ struct BatchWrite {
     /// Instead of `ttl`: it expires at this time, ms since 1970.
     expires_unix_ms: Option<u64>,
     /// For an increment; by default 1.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "i64")]
     by: Option<i64>,
     /// The record must have this version.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
     if_version: Option<u64>,
     /// True: the record must exist. False: it must not.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool")]
     if_exists: Option<bool>,
 }
 
@@ -189,12 +195,12 @@ pub(super) struct BatchResult {
     sums: Vec<i64>,
 }
 
-/// Deserializes a field that may be `null`. That is a JSON document too, but serde would read it as
-/// an absent field.
-fn even_null<'de, D: Deserializer<'de>>(
+/// Deserializes a field without taking `null` for its absence, as serde would. So `null` is a JSON
+/// document, and an error where an unset variable would turn off a precondition.
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
-) -> Result<Option<Box<serde_json::value::RawValue>>, D::Error> {
-    Deserialize::deserialize(deserializer).map(Some)
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
 }
 
 /// Returns the bytes of a key or value, from whichever of its alternative fields is present.
@@ -273,6 +279,10 @@ impl BatchWrite {
             }
         };
         let kind = match (self.if_version, self.if_exists) {
+            // JavaScript omits a field whose value is undefined.
+            (None, None) if self.op == Operation::Check => {
+                return Err(invalid("a check needs if_version or if_exists"));
+            }
             (None, None) => None,
             (Some(version), None) => Some(condition::Kind::Version(version)),
             (None, Some(true)) => Some(condition::Kind::Present(true)),
@@ -411,7 +421,11 @@ mod tests {
             r#""op":"delete","value":"1""#,
             r#""op":"delete","if_absent":true"#,
             r#""op":"check","if_version":1,"if_exists":true"#,
-            r#""op":"check","key_base64":"aw==""#,
+            r#""op":"check","if_exists":true,"key_base64":"aw==""#,
+            r#""op":"check""#,
+            r#""op":"delete","if_version":null"#,
+            r#""op":"delete","if_exists":null"#,
+            r#""op":"increment","by":null"#,
         ] {
             assert_eq!(action(fields), None, "{fields}");
         }

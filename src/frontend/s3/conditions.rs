@@ -58,6 +58,10 @@ impl<'a> Preconditions<'a> {
         if self.if_match.is_none() && self.if_none_match.is_none() {
             return Ok(Condition::Always);
         }
+        // It matches no object, so the write would overwrite any.
+        if self.if_none_match.is_some_and(|tags| tags.trim().is_empty()) {
+            return Err(refusal!(InvalidArgument, "the header If-None-Match is empty"));
+        }
         match current()? {
             Some(stored) => self.require(&stored.file).map(|()| Condition::Version(stored.version)),
             None if self.if_match.is_some() => Err(no_such_key()),
@@ -223,6 +227,8 @@ mod tests {
         assert_eq!(code(condition("if-match", "x", true)), "PreconditionFailed");
         assert_eq!(code(condition("if-none-match", "*", true)), "PreconditionFailed");
         assert_eq!(code(condition("if-match", "*", false)), "NoSuchKey");
+        assert_eq!(code(condition("if-match", "", true)), "PreconditionFailed");
+        assert_eq!(code(condition("if-none-match", "", true)), "InvalidArgument");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Change feeds, diffs and merges.
 
 use futures::{StreamExt, stream};
+use ratoon_core::FEATURES;
 use ratoon_core::features::branches::{self, Against, DiffOptions, Direction};
 use ratoon_core::store::read::log;
 use ratoon_model::proto::v1::*;
@@ -133,6 +134,25 @@ impl Changes for Services {
     ) -> Result<BeginLoadResponse, Failure> {
         if let Some(replacement) = &mut request.replace {
             replacement.set_default_limit();
+        }
+        self.execute(&client, request).await
+    }
+
+    async fn restore(
+        &self,
+        client: Caller,
+        request: RestoreRequest,
+    ) -> Result<MergeResponse, Failure> {
+        FEATURES.admit(request.clone().into(), &client)?;
+        if request.source.is_empty() {
+            let scope: Scope = request.scope.parse()?;
+            let revision = revision_from(request.revision.clone())?;
+            let checking = move |state: &StateView, _: &RegisteredClient| {
+                let revision = state.resolve_of(&scope, revision);
+                Ok(branches::require_faithful_restore(&*state.view, &scope, &revision)?)
+            };
+            self.reads.read(client.clone(), types::Consistency::Linearizable, checking).await?;
+            client.budget.release_read();
         }
         self.execute(&client, request).await
     }

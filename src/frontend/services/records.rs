@@ -61,12 +61,15 @@ impl Records for Services {
     async fn delete_range(
         &self,
         client: Caller,
-        request: DeleteRangeRequest,
+        mut request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Failure> {
         FEATURES.admit(request.clone().into(), &client)?;
+        request.require_range_or_all()?;
+        // The log says this by empty bounds alone, which nodes of every release understand.
+        let is_truncation = std::mem::take(&mut request.all);
+
         // Each range deletion takes space until it is collected, so skip it if the range is empty.
         // A truncation is still useful then: it gets rid of the earlier range deletions.
-        let is_truncation = request.start.is_empty() && request.end.is_empty();
         // A key must be stored, or a late retry would delete what was written since.
         let session = request.session.or(client.session);
         let is_keyed = session.is_some_and(|session| session.idempotency_key().is_some());

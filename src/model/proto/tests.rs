@@ -143,7 +143,8 @@ fn empty_ranges_are_refused() {
     let range = |start: &'static str, end: &'static str| {
         let start = start.into();
         let end = end.into();
-        let request = v1::DeleteRangeRequest { collection: users(), start, end, session: None };
+        let request =
+            v1::DeleteRangeRequest { collection: users(), start, end, ..Default::default() };
         DeleteRange::try_from(request)
     };
     assert!(range("", "").is_ok() && range("b", "").is_ok() && range("", "a").is_ok());

@@ -7,12 +7,14 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
+use ratoon_api::proto::invalid;
 use ratoon_api::types::CollectionName;
 use ratoon_api::v1;
 
 use crate::data::exception;
 
-/// Builds a message. `None` leaves a field out, and a collection may be named by `NAMESPACE/NAME`.
+/// Builds a message. `...` leaves a field out, and so does `None`, unless the field is a
+/// precondition. A collection may be named by `NAMESPACE/NAME`.
 pub fn message_from(
     descriptor: MessageDescriptor,
     object: &Bound<'_, PyAny>,
@@ -26,8 +28,17 @@ pub fn message_from(
         return Ok(message);
     }
 
-    for (name, value) in object.cast::<PyDict>()?.iter().filter(|(_, value)| !value.is_none()) {
+    for (name, value) in object.cast::<PyDict>()?.iter() {
         let name: String = name.extract()?;
+        if value.is_none() && matches!(name.as_str(), "condition" | "if_unchanged_since") {
+            let failure =
+                invalid(format!("`{name}` is None")).hint("omit it if the write does not need it");
+            return Err(exception(object.py(), &failure));
+        }
+        if value.is_none() || value.is(object.py().Ellipsis()) {
+            continue;
+        }
+
         let refusal =
             |problem| PyTypeError::new_err(format!("{}.{name}: {problem}", descriptor.name()));
         let field = descriptor.get_field_by_name(&name);

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 from . import _types, v1
 from ._errors import AlreadyExists, ConditionFailed, NotFound, PermissionDenied, invalid
 from ._io_async import AsyncCollectionBase, run, sleep
-from ._location import Connection, Location
+from ._location import Connection, Location, precondition
 from ._native import Input
 from ._rpc_async import AsyncApi
 from ._types import (
@@ -194,7 +194,7 @@ class AsyncScope(Generic[V]):
         resolve: Mapping[str, Side] | None = None,
         by_field: bool = False,
         into: AsyncScope[Any] | str | None = None,
-        if_unchanged_since: Revision | None = None,
+        if_unchanged_since: Revision | EllipsisType = ...,
         message: str = "",
         author: str = "",
     ) -> int:
@@ -213,7 +213,8 @@ class AsyncScope(Generic[V]):
             message: A message for the commit history (`log`).
             author: The author to record, if the client's name does not identify them.
         """
-        since = None if if_unchanged_since is None else native_revision(if_unchanged_since)
+        revision = precondition("if_unchanged_since", if_unchanged_since)
+        since = None if revision is None else native_revision(revision)
         target = into._scope if isinstance(into, AsyncScope) else into
         options = self._merge(on_conflict, resolve, by_field)
         options = options._replace(into=target, if_unchanged_since=since, note=(message, author))
@@ -243,8 +244,8 @@ class AsyncScope(Generic[V]):
     ) -> int:
         """Makes this collection or namespace as it was at a revision, atomically. Returns the number of changed records.
 
-        Without a revision, it brings back what was dropped last under this name. In a collection, `prefix`
-        limits it to some keys.
+        Without a revision, it undoes the drop of this name, or raises `ConditionFailed` with the revisions to
+        choose from. In a collection, `prefix` limits it to some keys.
         """
         if self._revision != NOW:
             raise invalid("an earlier revision cannot be changed", "pass the revision to `restore` instead of `at`")
@@ -415,6 +416,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
 
     A write returns when a quorum of the voters has it on disk. With ``if_version``, the record must have
     that version; with ``if_exists``, it must exist or not. Otherwise the write raises `ConditionFailed`.
+    A precondition that is None raises `InvalidArgument`.
     """
 
     @property
@@ -509,14 +511,16 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> int:
         """Stores a value of up to 4 MiB, which expires after `ttl`. Returns its version."""
         version, _, _ = await run(self._native.write([_put(self, key, value, ttl, if_version, if_exists)]))
         return version
 
-    async def patch(self, key: Key, patch: Any, *, if_version: int | None = None, if_exists: bool | None = None) -> int:
+    async def patch(
+        self, key: Key, patch: Any, *, if_version: int | EllipsisType = ..., if_exists: bool | EllipsisType = ...
+    ) -> int:
         """Merges a JSON document into the value atomically (RFC 7396): None removes a field. Returns the version."""
         write = self._write("patch", key, if_version, if_exists, value=JSON.encode(patch))
         version, _, _ = await run(self._native.write([write]))
@@ -528,8 +532,8 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         by: int = 1,
         *,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> int:
         """Adds to a 64-bit integer atomically, and returns the sum. An absent value counts as 0.
 
@@ -539,7 +543,7 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
         _, _, sums = await run(self._native.write([write]))
         return sums[0]
 
-    async def delete(self, key: Key, *, if_version: int | None = None, if_exists: bool | None = None) -> bool:
+    async def delete(self, key: Key, *, if_version: int | EllipsisType = ..., if_exists: bool | EllipsisType = ...) -> bool:
         """Deletes a value or a file. Returns whether it existed."""
         _, existed, _ = await run(self._native.write([self._write("delete", key, if_version, if_exists)]))
         return existed[0]
@@ -555,10 +559,10 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
             old = await self.record(key)
             new = function(None if old is None else old.value)
             if old is None:
-                write = _put(self, key, new, None, None, False)
+                write = _put(self, key, new, None, ..., False)
             else:
                 expires = None if old.expires is None else round(old.expires.timestamp() * 1000)
-                write = _put(self, key, new, None, old.version, None)
+                write = _put(self, key, new, None, old.version, ...)
                 write = write._replace(content_type=old.content_type, expires_unix_ms=expires)
             with suppress(ConditionFailed):
                 await run(self._native.write([write]))
@@ -754,7 +758,12 @@ class AsyncCollection(AsyncCollectionBase[V], AsyncScope[V]):
 
 
 def _put(
-    collection: Location[V], key: Key, value: V, ttl: Duration | None, if_version: int | None, if_exists: bool | None
+    collection: Location[V],
+    key: Key,
+    value: V,
+    ttl: Duration | None,
+    if_version: int | EllipsisType,
+    if_exists: bool | EllipsisType,
 ) -> Write:
     codec, ttl_ms = collection._codec, optional_milliseconds(ttl)
     data, content_type = codec.encode(value), codec.content_type
@@ -798,8 +807,8 @@ class AsyncBatch:
         value: V,
         *,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> None:
         """See the collection's `put`."""
         self._add(_put(collection, key, value, ttl, if_version, if_exists))
@@ -810,8 +819,8 @@ class AsyncBatch:
         key: Key,
         patch: Any,
         *,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> None:
         """See the collection's `patch`."""
         self._add(collection._write("patch", key, if_version, if_exists, value=JSON.encode(patch)))
@@ -823,22 +832,24 @@ class AsyncBatch:
         by: int = 1,
         *,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> None:
         """See the collection's `increment`."""
         self._add(collection._write("increment", key, if_version, if_exists, by=by, ttl_ms=optional_milliseconds(ttl)))
 
     def delete(
-        self, collection: Location[Any], key: Key, *, if_version: int | None = None, if_exists: bool | None = None
+        self, collection: Location[Any], key: Key, *, if_version: int | EllipsisType = ..., if_exists: bool | EllipsisType = ...
     ) -> None:
         """See the collection's `delete`."""
         self._add(collection._write("delete", key, if_version, if_exists))
 
     def check(
-        self, collection: Location[Any], key: Key, *, if_version: int | None = None, if_exists: bool | None = None
+        self, collection: Location[Any], key: Key, *, if_version: int | EllipsisType = ..., if_exists: bool | EllipsisType = ...
     ) -> None:
         """Writes nothing, but fails the batch unless the precondition holds."""
+        if (if_version, if_exists) == (..., ...):
+            raise invalid("the check has no precondition", "pass `if_version` or `if_exists`")
         self._add(collection._write("check", key, if_version, if_exists))
 
     async def __aenter__(self) -> AsyncBatch:

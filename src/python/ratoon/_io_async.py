@@ -7,6 +7,7 @@ import itertools
 import os
 import weakref
 from asyncio import sleep as sleep
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from . import _native
@@ -138,8 +139,8 @@ class AsyncCollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> AsyncFileWriter: ...
 
     async def open(
@@ -150,14 +151,14 @@ class AsyncCollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
     ) -> AsyncFileReader | AsyncFileWriter:
         """Opens a file of any size. Closing a new one raises `ConditionFailed` unless the conditions hold, as in `put`.
 
         ``"xb"`` is ``"wb"`` with ``if_exists=False``.
         """
-        if mode != "wb" and (if_version, if_exists) != (None, None):
+        if mode != "wb" and (if_version, if_exists) != (..., ...):
             raise ValueError("only the mode 'wb' takes conditions")
         if mode == "rb":
             found = await run(self._native.open_reader(self.name, encode_key(key), self._revision))

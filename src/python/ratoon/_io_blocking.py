@@ -6,6 +6,7 @@ import io
 import os
 import time
 from collections.abc import Iterator
+from types import EllipsisType
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
 from . import _gevent, _native
@@ -140,8 +141,8 @@ class CollectionBase(Location[V]):
         content_type: str = "",
         metadata: dict[str, str] | None = None,
         ttl: Duration | None = None,
-        if_version: int | None = None,
-        if_exists: bool | None = None,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
         newline: str | None = None,
     ) -> IO[Any]:
         """Opens a file of any size, like the built-in `open`. Text is UTF-8.
@@ -152,7 +153,7 @@ class CollectionBase(Location[V]):
         """
         if mode not in ("r", "rb", "w", "wb", "x", "xb"):
             raise ValueError(f"the mode is 'r', 'w' or 'x', with or without 'b', not {mode!r}")
-        if mode[0] != "w" and (if_version, if_exists) != (None, None):
+        if mode[0] != "w" and (if_version, if_exists) != (..., ...):
             raise ValueError("only the modes 'w' and 'wb' take conditions")
         if mode[0] == "r":
             found = run(self._native.open_reader(self.name, encode_key(key), self._revision))

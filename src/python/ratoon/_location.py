@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 import os
-from typing import Any, ClassVar, Generic
+from types import EllipsisType
+from typing import Any, ClassVar, Generic, TypeVar
 
 from . import _native
 from ._errors import RecordNotFound, invalid
 from ._types import NOW, Codec, Key, NativeRevision, V, Write, encode_key
+
+T = TypeVar("T")
+
+
+def precondition(name: str, value: T | EllipsisType) -> T | None:
+    """The value of a precondition, or None if it was omitted. A variable that is None must not turn it off."""
+    if value is None:
+        raise invalid(f"`{name}` is None", "omit it if the write does not need it; `if_exists=False` only creates")
+    return None if isinstance(value, EllipsisType) else value
 
 
 class Connection:
@@ -58,9 +68,16 @@ class Location(Generic[V]):
         return self.name
 
     def _write(
-        self, action: str, key: Key, if_version: int | None = None, if_exists: bool | None = None, **fields: Any
+        self,
+        action: str,
+        key: Key,
+        if_version: int | EllipsisType = ...,
+        if_exists: bool | EllipsisType = ...,
+        **fields: Any,
     ) -> Write:
-        return Write(action, self._changeable_name(), encode_key(key), if_version, if_exists, **fields)
+        version = precondition("if_version", if_version)
+        exists = precondition("if_exists", if_exists)
+        return Write(action, self._changeable_name(), encode_key(key), version, exists, **fields)
 
     def _not_found(self, key: Key) -> RecordNotFound:
         return RecordNotFound("record_not_found", f"{self.name} has no key {key!r}", "`get` takes a default")

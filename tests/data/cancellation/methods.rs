@@ -57,6 +57,7 @@ fn records_and_files() -> Vec<Method> {
         increment(&trial.items, "k", 1);
         delete(&trial.items, "k");
         delete_range(&DeleteRange { collection: trial.items.clone(), start: "a".into(), end: "z".into() });
+        delete_all(&trial.items);
         write([Write::put(&trial.items, "k", "0"), Write::delete(&trial.clone, "k")]);
         lock(&trial.items, "lock", HOUR);
         try_lock(&trial.items, "lock", HOUR);

@@ -175,14 +175,7 @@ impl Scene {
         if let Ok(lock) = self.direct.lock(&self.items, "lock", HOUR).await {
             assert!(lock.release().await.unwrap());
             // A load would keep the collection busy.
-            self.direct
-                .delete_range(&ratoon_client::DeleteRange {
-                    collection: self.items.clone(),
-                    start: "".into(),
-                    end: "".into(),
-                })
-                .await
-                .unwrap();
+            self.direct.delete_all(&self.items).await.unwrap();
         }
     }
 }

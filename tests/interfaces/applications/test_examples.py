@@ -66,7 +66,8 @@ def test_the_cache_of_the_tutorial_follows_every_kind_of_deletion(db, items):
     deletions = [
         lambda: items.delete("a"),
         *(functools.partial(db.api.delete_range, collection=items.name, start=start, end=end)
-          for start, end in [(b"b", b"d"), (b"", b"b"), (b"c", b""), (b"", b"")]),
+          for start, end in [(b"b", b"d"), (b"", b"b"), (b"c", b"")]),
+        lambda: db.api.delete_range(collection=items.name, all=True),
         lambda: items.restore(first),
     ]  # fmt: skip
     for delete in deletions:

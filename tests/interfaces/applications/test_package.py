@@ -370,3 +370,31 @@ def test_stale_reads_need_no_quorum():
         wait_for(lambda: "k" in stale)
         cluster.kill(2)
         assert stale["k"] == pickle.loads(pickle.dumps(stale))["k"] == 1
+
+
+def test_none_is_no_precondition_and_no_range(db, items):
+    items["k"] = {"a": 1}
+
+    def in_batch(action, **options):
+        with db.batch() as batch:
+            getattr(batch, action)(items, "k", **options)
+
+    with items.clone() as clone:
+        del clone["k"]
+        for accident in [
+            lambda: items.put("k", 2, if_version=None),
+            lambda: items.patch("k", {"a": 2}, if_exists=None),
+            lambda: items.increment("n", if_version=None),
+            lambda: items.delete("k", if_version=None),
+            lambda: items.open("k", "wb", if_version=None),
+            lambda: in_batch("delete", if_version=None),
+            lambda: in_batch("check"),
+            lambda: clone.merge(if_unchanged_since=None),
+            lambda: db.api.merge(clone=clone.name, if_unchanged_since=None),
+            lambda: db.api.delete(collection=items.name, key=b"k", condition=None),
+            lambda: db.api.batch(writes=[{"collection": items.name, "key": b"k", "delete": {}, "condition": None}]),
+            lambda: db.api.delete_range(collection=items.name, start=None, end=None),
+        ]:
+            with pytest.raises(ratoon.InvalidArgument):
+                accident()
+    assert dict(items) == {"k": {"a": 1}}

@@ -69,7 +69,11 @@ fn refusals_of_a_client_are_logged_with_address_and_object_at_a_limited_rate() {
 fn the_audit_names_who_emptied_a_collection() {
     let cluster = target();
     let client = hostile_client(&cluster.launcher, "default=own").unwrap();
-    let all = v1::DeleteRangeRequest { collection: name("default", "notes"), ..Default::default() };
+    let all = v1::DeleteRangeRequest {
+        collection: name("default", "notes"),
+        all: true,
+        ..Default::default()
+    };
     runtime()
         .block_on(async { api_of(&cluster, &client).records().delete_range(all).await.unwrap() });
     let audit = cluster.script("ratoon log --since 1d").stdout;

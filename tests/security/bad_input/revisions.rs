@@ -131,7 +131,7 @@ async fn check_pages(api: &Api) {
     }
     let range = |start: Bytes, end: Bytes| {
         let collection = name("lab", "notes");
-        v1::DeleteRangeRequest { collection, start, end, session: None }
+        v1::DeleteRangeRequest { collection, start, end, ..Default::default() }
     };
     let result = records.delete_range(range("b".into(), "a".into())).await;
     refused("a range that ends before it begins", Code::InvalidArgument, result);

@@ -37,6 +37,7 @@ OVERRIDES = {
     "ConfigureCollectionRequest.ttl_ms": None,
     "CreateCloneRequest.source": "scratch",
     "CreateCloneRequest.target": "scratch-2",
+    "DeleteRangeRequest.all": 1,
     "ReadFileRequest.record": FILE,
     "ReadPagesRequest.answers_ahead": 63,
     "ReadPagesRequest.request": [(1, b"data/c"), (2, b"replication-1"), (3, 1), (10, 1 << 20), (11, 100_000)],

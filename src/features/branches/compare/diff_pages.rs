@@ -27,6 +27,7 @@ use ratoon_store::tables::DESCRIPTORS;
 use super::arrangement::Decision;
 use super::branch::{Direction, Pair, members_as_of, source_of};
 use super::diff::{Comparison, Difference, Resolver};
+use super::drops::require_faithful_restore;
 use super::pairing::Arrangement;
 use super::restore::Restore;
 use super::reversal::{Contents, Reversal, reversals};
@@ -221,6 +222,9 @@ fn first_indexes(view: &dyn View, options: &DiffOptions) -> Result<[Index; 2], R
         Against::Revert(reverted, _) => [read::applied(view)?, reverted.saturating_sub(1)],
         Against::Restore { source } => {
             let restore = options.restore(source, revision.clone())?;
+            if source.is_none() {
+                require_faithful_restore(view, scope, revision)?;
+            }
             [read::applied(view)?, restore.reversals(view)?.0]
         }
         Against::Source(direction, _) => direction

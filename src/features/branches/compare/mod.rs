@@ -5,6 +5,7 @@ pub mod branch;
 pub(super) mod diff;
 mod diff_candidates;
 pub mod diff_pages;
+pub(super) mod drops;
 mod fields;
 pub(super) mod pairing;
 pub(super) mod restore;

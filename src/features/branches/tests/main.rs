@@ -4,6 +4,7 @@
 mod ancestry;
 mod branches;
 mod diffs;
+mod drops;
 mod increments;
 mod loads;
 mod merges;
