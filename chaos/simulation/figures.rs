@@ -199,6 +199,8 @@ figures! {
     Rare log_read_halts "halts by reads of the log",
     /// Machines lost permanently with all their data.
     Rare machines_lost "machines lost",
+    /// Machines that were rolled back to a snapshot of their disk.
+    Rare disks_restored "disks rolled back",
     Rare logs_refilled "lost logs refilled",
     /// Lost machines that were removed from the membership and replaced.
     Rare machines_replaced "lost machines removed",

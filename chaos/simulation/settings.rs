@@ -200,6 +200,8 @@ pub struct FaultSettings {
     pub log_read_ms: u64,
     /// A machine is lost with all its data.
     pub loss_ms: u64,
+    /// A disk is copied, or rolled back to its copy.
+    pub old_disk_ms: u64,
     /// A disk has only its reserve left.
     pub full_disk_ms: u64,
     /// Membership changes and leadership transfers.
@@ -411,6 +413,7 @@ impl FaultSettings {
         let pull_ms = if r.chance(850) { r.magnitude(100, 3_000) } else { 0 };
         // Drawn from a copy of the generator, so that the other settings of a seed do not change.
         let stop_ms = *r.clone().fork().pick(&[0, 0, 0, 4_000, 15_000]);
+        let old_disk_ms = *r.clone().fork().fork().pick(&[0, 0, 100, 300]);
         let mut kind = |from: u64, to: u64| if r.chance(550) { r.magnitude(from, to) } else { 0 };
         FaultSettings {
             crash_ms: kind(500, 15_000),
@@ -429,6 +432,7 @@ impl FaultSettings {
             bit_flip_ms: kind(200, 10_000),
             log_read_ms: kind(2_000, 30_000),
             loss_ms: kind(3_000, 30_000),
+            old_disk_ms,
             full_disk_ms: kind(1_000, 15_000),
             operator_ms: kind(300, 8_000),
             handovers: *r.pick(&[0, 0, 500]),

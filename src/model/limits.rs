@@ -26,3 +26,6 @@ pub const COPIED_EVENTS_MAX: usize = 8 * SHARED_EVENTS_MAX;
 /// The maximum length of an event's text. The text of a health condition may contain names and
 /// errors of any length.
 pub const EVENT_TEXT_BYTES_MAX: usize = 240;
+
+/// The starts that a node keeps in its lineage. Of earlier ones, it knows only where the last ended.
+pub const LINEAGE_STARTS_MAX: usize = 16;

@@ -60,6 +60,10 @@ impl ServerRuntime {
         if std::mem::take(&mut self.is_changed) || has_applied || always {
             self.shared.published.send_replace(Published::of(core));
         }
+        // The log has the position of this node itself, so a single node never saves this again.
+        if always && self.shared.lineage.borrow().peers != core.lineage().peers {
+            self.shared.lineage.send_replace(core.lineage().clone());
+        }
         if has_applied {
             self.shared.applied_index.send_replace(core.applied_index());
         }

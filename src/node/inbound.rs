@@ -103,7 +103,7 @@ async fn take_frame(shared: &Shared, from: NodeId, bytes: Bytes) -> Result<(), D
         slog::warn!(shared.logger, "a receiver could not use a snapshot"; "receiver" => from.0,
             "index" => report.index, "error" => &report.reason);
     }
-    if let Some(input) = frames::input(from, frame, &shared.live.health)?
+    if let Some(input) = frames::input(from, frame)?
         && !shared.inbox.put(input).await
     {
         slog::debug!(shared.logger, "dropped a frame: the node is stopping"; "peer" => from.0);

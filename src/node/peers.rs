@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use appends::AppendSender;
 use bytes::Bytes;
-use claims::Claims;
+use claims::{Claims, ReadPosition};
 use futures::FutureExt as _;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use ratoon_core::replica::{ChannelSample, Dialled, Dialler};
@@ -195,7 +195,12 @@ fn permits(bytes: usize) -> u32 {
 impl Peers {
     /// Starts to accept peers. Must be called inside a tokio runtime, which runs all tasks. The
     /// other methods may be called from any thread.
-    pub fn start(endpoint: Endpoint, logger: Logger, inbound: mpsc::Sender<Inbound>) -> Peers {
+    pub fn start(
+        endpoint: Endpoint,
+        logger: Logger,
+        inbound: mpsc::Sender<Inbound>,
+        position: ReadPosition,
+    ) -> Peers {
         let stop = CancellationToken::new();
         let context = Arc::new(Context {
             endpoint,
@@ -207,7 +212,7 @@ impl Peers {
             reports_changed: Notify::new(),
             calls_served: Arc::new(Semaphore::new(CALLS_SERVED_BYTES_MAX)),
             append_readers: Mutex::default(),
-            claims: Claims::new(),
+            claims: Claims::new(position),
             stop: stop.clone(),
             tasks: TaskTracker::new(),
         });
@@ -351,6 +356,11 @@ impl Peers {
 
     pub fn endpoint(&self) -> &Endpoint {
         &self.context.endpoint
+    }
+
+    /// See `NodeStatus::refused_copies`.
+    pub fn refused_copies(&self) -> impl Iterator<Item = (u64, String)> {
+        self.context.claims.refused_copies()
     }
 
     pub fn is_connected(&self, node: NodeId) -> bool {

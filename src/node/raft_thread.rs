@@ -13,6 +13,7 @@ use ratoon_model::storage::Generations;
 use ratoon_raft::{Core, Halt, Input};
 use tokio::time::{Instant, sleep_until};
 
+use super::NodeError;
 use super::dispatch::ServerRuntime;
 use super::inbox::{Clock, InboxReceiver, Item};
 use super::shared::Shared;
@@ -30,10 +31,11 @@ impl RaftThread {
     /// Runs until it is told to stop, or until the node must halt.
     pub async fn run(self, shared: Arc<Shared>, inbox: InboxReceiver) {
         let Err(halt) = self.run_cycles(inbox).await else { return };
-        if matches!(halt, Halt::LogLost { .. }) {
-            remember_loss(&shared, &halt);
+        if halt.needs_refill() {
+            restart_for_refill(&shared, halt);
+        } else {
+            shared.fail(halt);
         }
-        shared.fail(halt);
     }
 
     async fn run_cycles(mut self, inbox: InboxReceiver) -> Result<(), Halt> {
@@ -75,7 +77,7 @@ impl RaftThread {
 
             self.core.advance(now)?;
             self.dispatch_all();
-            self.runtime.publish(&self.core, is_tick);
+            self.runtime.publish(&self.core, is_tick || stop);
             self.runtime.deliver_outcomes();
             if stop {
                 return Ok(());
@@ -96,12 +98,20 @@ impl RaftThread {
     }
 }
 
-/// Records on disk that this node has lost acknowledged entries, and so may not vote. Otherwise a
-/// restarted node could vote before the leader's next heartbeat detects the loss again.
-fn remember_loss(shared: &Shared, halt: &Halt) {
-    if let Err(error) = shared.storage.data.mark_lost(&halt.to_string()) {
-        // The node halts anyway, but nothing prevents the next start.
-        slog::error!(shared.logger, "the loss of entries could not be recorded on disk: \
-            do not start this node again"; "error" => %error);
+/// Records on disk that this node has lost entries or votes, and restarts it. It then takes no part
+/// in elections until the others have refilled its log.
+fn restart_for_refill(shared: &Shared, halt: Halt) {
+    slog::error!(
+        shared.logger,
+        "node {} restarts to have its Raft log refilled: {halt}",
+        shared.id()
+    );
+    match shared.storage.data.mark_lost(&halt.to_string()) {
+        Ok(()) => shared.fail(NodeError::MustRestart),
+        Err(error) => {
+            // The peers remember the evidence, so the next start finds the loss again.
+            slog::error!(shared.logger, "the loss could not be recorded on disk"; "error" => %error);
+            shared.fail(halt);
+        }
     }
 }

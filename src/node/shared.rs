@@ -8,6 +8,7 @@ use ratoon_core::admin::CertificateCache;
 use ratoon_core::features::files::PackNotes;
 use ratoon_core::host::JobState;
 use ratoon_core::replica::{AddressBook, CommitClock, Live, Probes, SeenTransfers, Task};
+use ratoon_model::proto::internal::v1::LineageRecord;
 use ratoon_model::types::{Failure, Index, Instant, Keyring, Node, NodeId, Term};
 use ratoon_net::{ApiCertificate, Identity, ServedCertificate};
 use ratoon_raft::{Core, RaftStatus};
@@ -58,6 +59,8 @@ pub(super) struct Shared {
     /// The applied index of `published`, whose other fields change with every read. Long polls wait here.
     pub applied_index: watch::Sender<Index>,
     pub nodes: watch::Sender<Vec<Node>>,
+    /// `Core::lineage`, as of the last tick.
+    pub lineage: watch::Sender<LineageRecord>,
     pub addresses: Arc<AddressBook>,
     /// The keyring of `live`, for the endpoints.
     pub keyring: watch::Sender<Arc<Keyring>>,

@@ -19,7 +19,7 @@ use ratoon_model::log::LogStore;
 use ratoon_model::storage::Generations;
 use ratoon_model::types::{Keyring, Register, Release, ShownDuration};
 use ratoon_net::{CertificateAuthority, Channel, Endpoint, Identity};
-use ratoon_raft::{Config, Core, Offer};
+use ratoon_raft::{Boot, Config, Core, Halt, Offer, log_position, record_start};
 use ratoon_storage::{DataDir, PinnedFiles, StateDb};
 use slog::Logger;
 use tokio::sync::{mpsc, watch};
@@ -88,7 +88,9 @@ impl Node {
         let addresses = Arc::new(AddressBook::new(identity.node(), own, known));
         addresses::log_own(&addresses, &logger);
 
-        let start_peers = || Peers::start(raft_endpoint, logger.clone(), inbound_sender);
+        let log = storage.log.clone();
+        let position = Box::new(move || log_position(&log).ok());
+        let start_peers = || Peers::start(raft_endpoint, logger.clone(), inbound_sender, position);
         let peers = within(&runtimes.raft, start_peers);
         addresses.others().iter().for_each(|(node, address)| peers.set_address(*node, address));
 
@@ -123,6 +125,7 @@ impl Node {
             applied_index: watch::Sender::new(published.applied_index),
             published: watch::Sender::new(published),
             nodes: watch::Sender::new(nodes),
+            lineage: watch::Sender::new(core.lineage().clone()),
             addresses,
             storage,
             databases: disk.databases.clone(),
@@ -247,6 +250,7 @@ impl Node {
         until_stopped(Box::pin(channels::watch(shared.clone())));
         until_stopped(Box::pin(upkeep::flush_deletions(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_seeds(shared.clone())));
+        until_stopped(Box::pin(upkeep::keep_lineage(shared.clone())));
         until_stopped(Box::pin(upkeep::keep_pack_counters(shared.clone())));
         until_stopped(Box::pin(super::events::share(shared.clone())));
         until_stopped(Box::pin(status::follow_transfers(shared.clone())));
@@ -365,5 +369,8 @@ fn start_core(
     };
 
     let log = disk.storage.log.clone();
-    Ok(Core::new(config, disk.opened.boot(&log, offer)?, Box::new(log), now, logger)?)
+    let position = log_position(&log).map_err(Halt::from)?;
+    let lineage = record_start(&disk.storage, config.boot, position)?;
+    let boot = Boot { lineage, ..disk.opened.boot(&disk.storage, offer)? };
+    Ok(Core::new(config, boot, Box::new(log), now, logger)?)
 }

@@ -11,7 +11,7 @@ use ratoon_core::replica::{self, LiveState};
 use ratoon_core::store::read;
 use ratoon_model::proto::internal::v1::StatusCall;
 use ratoon_model::proto::v1;
-use ratoon_model::storage::StateStorage;
+use ratoon_model::storage::{Generations, StateStorage};
 use ratoon_model::types::{ConfState, FeatureLevel, Index, Node, NodeId, Role, UnixTime};
 use ratoon_raft::Condition;
 
@@ -45,6 +45,7 @@ pub(super) fn answer(shared: &Arc<Shared>, call: StatusCall) -> v1::NodeStatus {
 pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
     let published = shared.published.borrow().clone();
     let memory = process::memory();
+    let refill_reason = shared.live.health.lock().refill_reason.clone();
     let (requests, clients) = shared.requests.recent();
     let state_bytes =
         shared.live.current().and_then(|(_, db)| db.approximate_bytes().ok()).unwrap_or(0);
@@ -84,6 +85,9 @@ pub(super) fn observed(shared: &Shared) -> v1::NodeStatus {
             suspect_packs: shared.pack_notes().suspect_count(),
             ..shared.live.health.status()
         }),
+        refill_reason,
+        has_torn_tail: shared.storage.data.has_torn_tail(),
+        refused_copies: shared.peers.refused_copies().collect(),
         channels: shared.channels.status(),
         pack_bytes: pack_bytes(shared),
         jobs: shared.jobs.board.status(shared.clock.now()),

@@ -8,7 +8,7 @@ use ratoon_core::admin;
 use ratoon_core::replica::flush;
 use ratoon_core::store::StateError;
 use ratoon_model::kv::StoreFault;
-use ratoon_model::storage::StorageError;
+use ratoon_model::storage::{Generations, StorageError};
 
 use super::handle::Handle;
 use super::shared::{Published, Shared};
@@ -84,6 +84,8 @@ impl Node {
             // Without the mark, the next start only reads more.
             let _marked = shared.storage.data.mark_clean();
         }
+        // If this fails, the node forgets only the last second of what it has seen of the others.
+        let _saved = shared.storage.data.save_lineage(&shared.lineage.borrow().clone());
         let events = shared.jobs.conditions.events().stop(shared.id(), shared.clock.now().unix);
         // Without the saved events, the next start only reports a crash.
         let _saved = events.map(|events| shared.storage.data.save_events(events));

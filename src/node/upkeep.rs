@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use ratoon_core::replica::timing::FLUSH_DELETIONS_EVERY;
 use ratoon_core::replica::{SeedKeeper, Task};
+use ratoon_model::storage::Generations;
 
 use super::shared::Shared;
 
 const SEEDS_CHECK_EVERY: Duration = Duration::from_secs(1);
+const LINEAGE_PAUSE: Duration = Duration::from_secs(1);
 const PACK_COUNTERS_EVERY: Duration = Duration::from_secs(1);
 
 /// Flushes deletions that stay in memory because too little is written to trigger a flush.
@@ -38,6 +40,21 @@ pub(super) async fn keep_seeds(shared: Arc<Shared>) {
             }
         }
         let _or_due = tokio::time::timeout(SEEDS_CHECK_EVERY, changes.changed()).await;
+    }
+}
+
+/// Saves what this node has seen of the others, whenever that changes. No write waits for it.
+pub(super) async fn keep_lineage(shared: Arc<Shared>) {
+    let mut changes = shared.lineage.subscribe();
+    while changes.changed().await.is_ok() {
+        let record = changes.borrow_and_update().clone();
+        let data = shared.storage.data.clone();
+        let saving = tokio::task::spawn_blocking(move || data.save_lineage(&record));
+        // It is retried after a failure, such as a full disk.
+        if !matches!(saving.await, Ok(Ok(()))) {
+            changes.mark_changed();
+        }
+        tokio::time::sleep(LINEAGE_PAUSE).await;
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use raft::Config as RaftConfig;
 use ratoon_model::limits;
 use ratoon_model::log::{HardState, LogError, LogStore};
+use ratoon_model::proto::internal::v1::LineageRecord;
 use ratoon_model::types::{ClusterId, CommitTime, ConfState, Index, Node, NodeId, Pin};
 use thiserror::Error;
 
@@ -73,6 +74,10 @@ pub struct Boot {
     pub condition: Condition,
     /// Whether the log may lack entries or votes on which other nodes rely; see `refill.rs`.
     pub has_lost_log: bool,
+    /// Whether a start has dropped the end of the log; see `torn_tail.rs`.
+    pub has_torn_tail: bool,
+    /// The result of `record_start`.
+    pub lineage: LineageRecord,
 }
 
 /// A reason why the node must stop: continuing could lose or corrupt data.
@@ -89,9 +94,22 @@ pub enum Halt {
          this node has lost acknowledged entries"
     )]
     LogLost { leader: NodeId, commit: Index, last: Index },
+    /// A peer has seen this node in a state that its disk does not have. Refill the log.
+    #[error(
+        "it was started from an old copy of its disk, or the disk has lost writes: \
+         node {seen_by} has seen it in a later state"
+    )]
+    RolledBack { seen_by: NodeId },
     /// raft-rs returned an error that must not occur.
     #[error("raft failed while {attempted}: {cause}")]
     Raft { attempted: String, cause: String },
+}
+
+impl Halt {
+    /// Whether the node must be marked as having lost its log, so that its next start is a refill.
+    pub fn needs_refill(&self) -> bool {
+        matches!(self, Halt::LogLost { .. } | Halt::RolledBack { .. })
+    }
 }
 
 pub(super) fn raft_config(config: &Config, applied: Index) -> RaftConfig {

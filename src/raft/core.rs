@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
-use ratoon_model::log::{LogEntry, LogStore};
+use ratoon_model::log::{LogEntry, LogStart, LogStore};
+use ratoon_model::proto::internal::v1::LineageRecord;
 use ratoon_model::types::{
     CommitTime, ConfState, Index, Instant, Node, NodeId, Now, Pin, Role, ShownDuration, Term,
 };
@@ -27,6 +28,7 @@ use super::context::Context;
 use super::disk_space::DiskSpace;
 use super::flow_control::FlowControl;
 use super::install::Install;
+use super::lineage::{Lineages, Sender};
 use super::log_view::{LogView, unless_the_log_fails};
 use super::log_writes::LogWrites;
 use super::message_validation::{LocalState, validate};
@@ -39,6 +41,7 @@ use super::refill::Refill;
 use super::repaired::Repaired;
 use super::snapshot_build::SnapshotBuild;
 use super::snapshot_progress::SnapshotProgress;
+use super::torn_tail::TornTail;
 use super::wire::decode_message;
 use super::{
     AppliedReply, Boot, Condition, Config, Halt, Input, InstalledState, Output, PeerReport,
@@ -60,6 +63,8 @@ pub struct Core {
     pub(super) progress: SnapshotProgress,
     pub(super) build: SnapshotBuild,
     pub(super) refill: Refill,
+    pub(super) lineages: Lineages,
+    torn_tail: Option<TornTail>,
     pub(super) preferred: PreferredLeader,
     pub(super) repaired: Repaired,
     pub(super) install: Install,
@@ -81,6 +86,8 @@ impl Core {
     ) -> Result<Self, Halt> {
         let hard_state = check_boot(&boot, &*store)?;
         let raft_config = raft_config(&config, boot.applied);
+        let index = store.last_index();
+        let last = LogStart { index, term: store.term(index)?.unwrap_or_default() };
 
         let mut view = LogView::new(
             store.into(),
@@ -115,7 +122,7 @@ impl Core {
 
         let mut core = Core {
             cx,
-            writes: LogWrites::new(hard_state, boot.hard_state.commit),
+            writes: LogWrites::new(hard_state, boot.hard_state.commit, last),
             applying: Applying::new(boot.generation, boot.applied, (commit, Term(term))),
             proposals: Proposals::default(),
             disk: DiskSpace::default(),
@@ -126,6 +133,8 @@ impl Core {
             progress: SnapshotProgress::default(),
             build: SnapshotBuild::default(),
             refill: if boot.has_lost_log { Refill::Silent } else { Refill::Done },
+            lineages: Lineages::new(boot.lineage),
+            torn_tail: boot.has_torn_tail.then(TornTail::default),
             preferred: PreferredLeader::default(),
             repaired: Repaired::default(),
             install: Install::default(),
@@ -142,6 +151,7 @@ impl Core {
             },
         };
 
+        core.lineages.note_durable(core.writes.position);
         core.progress.set_pins(&mut core.cx, boot.pins);
         core.membership.set_nodes(&mut core.cx, boot.nodes);
 
@@ -208,10 +218,15 @@ impl Core {
 
         match input {
             Input::Tick => self.tick(),
-            Input::Message { from, bytes, report, embedded } => {
-                self.take_message(from, &bytes, report, embedded)?;
-                self.membership.note_sender(&self.cx, from);
+            Input::Message { from, bytes, report, embedded, lineage, mark } => {
+                let sender = self.lineages.judge(from, lineage)?;
+                if sender != Sender::Superseded {
+                    cx.outputs.extend(mark.map(|mark| Output::CompareChain { from, mark }));
+                    self.take_message(from, sender, &bytes, report, embedded)?;
+                    self.membership.note_sender(&self.cx, from);
+                }
             }
+            Input::Lineage { from, lineage } => _ = self.lineages.judge(from, Some(lineage))?,
             Input::Client { request_id, request, route } => {
                 self.take_request(request_id, request, route)
             }
@@ -226,6 +241,7 @@ impl Core {
             Input::Persisted { number, log_bytes } => {
                 self.compaction.log_bytes = log_bytes;
                 let messages = self.writes.note_durable(cx, number);
+                self.lineages.note_durable(self.writes.position);
                 self.send(messages);
             }
             Input::Applied { generation, index, replies, pins, nodes, time, unconfirmed } => {
@@ -354,6 +370,7 @@ impl Core {
             self.reads.issue(&mut self.cx);
             self.process_ready()?;
             self.continue_refill();
+            self.continue_torn_tail();
             self.flow.grant_credit(&mut self.cx);
             // If there is a new leader, this also proposes or forwards the requests that waited.
             self.update_status();
@@ -392,12 +409,28 @@ impl Core {
             self.refill.note_confirmed_leader(&mut self.cx);
         }
         let (_, term) = self.applying.committed;
+        let was_done = self.refill == Refill::Done;
         self.refill.note_committed(&mut self.cx, term);
+        if !was_done && self.refill == Refill::Done {
+            self.lineages.begin(self.cx.config.boot, self.writes.position);
+        }
+    }
+
+    fn continue_torn_tail(&mut self) {
+        if self.torn_tail.is_none() || self.reads.caught_up_at().is_none() {
+            return;
+        }
+        self.torn_tail = None;
+        // Nobody can make up for what the only voter has dropped.
+        if self.membership.conf_state.voters != [self.cx.config.node.0] {
+            self.cx.outputs.push_back(Output::TailRestored);
+        }
     }
 
     fn tick(&mut self) {
         self.watch_progress();
         let cx = &mut self.cx;
+        self.lineages.tick(cx, &self.membership.conf_state);
         self.membership.count_tick(cx);
         let lost_quorum = self.membership.lost_quorum(cx);
 
@@ -443,6 +476,7 @@ impl Core {
     fn take_message(
         &mut self,
         from: NodeId,
+        sender: Sender,
         bytes: &Bytes,
         report: PeerReport,
         embedded: Option<EmbeddedSnapshot>,
@@ -463,6 +497,18 @@ impl Core {
 
         let Some(message) = self.refill.filter(&mut self.cx, message) else { return Ok(()) };
         let kind = message.get_msg_type();
+        // Entries have a stream of their own, which other messages overtake all the time.
+        let has_entries = matches!(kind, MessageType::MsgAppend | MessageType::MsgSnapshot);
+        if sender == Sender::Overtaken && !has_entries {
+            return Ok(());
+        }
+        if let Some(torn_tail) = &mut self.torn_tail
+            && !torn_tail.admits(&self.cx, &self.membership.conf_state, &message)
+        {
+            // The sender is reachable all the same.
+            self.membership.note_message(&self.cx, from, report);
+            return Ok(());
+        }
         if kind == MessageType::MsgHeartbeat && !self.has_promised_entries(from, &message)? {
             return Ok(());
         }
@@ -573,7 +619,8 @@ impl Core {
                 "generation {generation} was installed without a request"
             )));
         };
-        self.writes.note_installed(hard_state);
+        self.writes.note_installed(hard_state, LogStart { index: meta.index, term: meta.term });
+        self.lineages.note_durable(self.writes.position);
         self.compaction.note_log_reset();
         self.cx.outputs.push_back(Output::SnapshotInstalled { id: meta.id });
         self.install.report(&mut self.cx, meta.id, meta.index, Ok(()));
@@ -600,6 +647,12 @@ impl Core {
 
     pub fn status(&self) -> &RaftStatus {
         &self.status
+    }
+
+    /// What this node should remember at its next start. Saving it is never urgent for this node,
+    /// but a crash loses what it has seen of the others since.
+    pub fn lineage(&self) -> &LineageRecord {
+        &self.lineages.record
     }
 
     pub fn log_range(&self) -> (Index, Index) {

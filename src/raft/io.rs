@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ratoon_model::log::{InstallPlan, LogEntry, LogStart, LogWrite};
 use ratoon_model::manifest;
+use ratoon_model::proto::internal::v1::{ChainMark, Lineage};
 use ratoon_model::types::{
     Code, CommitTime, Committed, ConfState, EncodedResponse, Failure, Index, MembershipChange,
     Name, Node, NodeId, Pin, Role, SnapshotId, Term, UnixTime,
@@ -62,6 +63,14 @@ pub enum Input {
         report: PeerReport,
         /// The snapshot that the message offers, in mode `embedded`.
         embedded: Option<EmbeddedSnapshot>,
+        lineage: Option<Lineage>,
+        /// Returned in `Output::CompareChain`, unless the sender is a copy.
+        mark: Option<ChainMark>,
+    },
+    /// A peer's `Output::SendLineage` arrived.
+    Lineage {
+        from: NodeId,
+        lineage: Lineage,
     },
     /// A request from a client, or forwarded by a peer. Answered by exactly one `Output::Answer`.
     Client {
@@ -353,7 +362,12 @@ pub enum Output {
         sync_latency: Option<Duration>,
         needed_after: Option<Index>,
         clock_ahead_ms: i64,
+        lineage: Option<Lineage>,
     },
+    /// Send `Input::Lineage`. May be lost.
+    SendLineage { to: NodeId, lineage: Lineage },
+    /// Compare the hash chain of a peer with that of this node.
+    CompareChain { from: NodeId, mark: ChainMark },
     /// Send the leader `Input::PullProgress`. May be lost.
     SendProgress { to: NodeId, id: SnapshotId, index: Index, source: NodeId, wants_new_offer: bool },
     /// Send the leader `Input::SnapshotReport`. May be lost.
@@ -412,6 +426,8 @@ pub enum Output {
     SnapshotInstalled { id: SnapshotId },
     /// The log is complete again, so later starts need no `Boot::has_lost_log`.
     Refilled,
+    /// The node has everything that was committed, so later starts need no `Boot::has_torn_tail`.
+    TailRestored,
     /// The pins in the replicated state, after each change: the snapshot store keeps the pinned
     /// snapshots.
     Pins(Vec<Pin>),

@@ -23,6 +23,7 @@ mod flow_control;
 mod install;
 mod io;
 mod leadership;
+mod lineage;
 mod log_view;
 mod log_writes;
 mod message_validation;
@@ -38,6 +39,7 @@ mod repaired;
 mod requests;
 mod snapshot_build;
 mod snapshot_progress;
+mod torn_tail;
 mod wire;
 
 #[cfg(test)]
@@ -49,5 +51,6 @@ pub use io::{
     Answer, AppliedReply, AttemptId, CheckedClient, ClientRequest, Condition, Executed, Input,
     InstalledState, Offer, Output, PeerReport, RaftStatus, RequestId, Route, SnapshotMeta,
 };
+pub use lineage::{log_position, record_start};
 pub use refill::can_be_refilled;
 pub use wire::{logged_entry, normal_entry};

@@ -5,12 +5,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft::eraftpb::{Entry, Message, MessageType};
-use ratoon_model::log::{HardState, LogWrite};
-use ratoon_model::types::{Index, Instant};
+use ratoon_model::log::{HardState, LogStart, LogWrite};
+use ratoon_model::proto::internal::v1::Position;
+use ratoon_model::types::{Index, Instant, Term};
 
 use super::Output;
 use super::context::Context;
 use super::disk_speed::DiskSpeed;
+use super::lineage::position;
 use super::wire::encode_entry;
 
 /// New entries wait while this many writes are in progress.
@@ -23,6 +25,10 @@ pub(super) struct LogWrites {
     hard_state: HardState,
     /// The commit index on disk, once all writes are durable.
     written_commit: Index,
+    /// The last entry on disk, once all writes are durable.
+    written_last: LogStart,
+    /// The position of the log after the last durable write.
+    pub position: Position,
     newest: u64,
     durable: u64,
     /// The newest write that changed term or vote.
@@ -44,17 +50,21 @@ struct Write {
     ready: u64,
     /// Index of the last entry in this write, without entries that a later write replaces; 0: none.
     last: Index,
+    /// The position of the log after this write.
+    position: Position,
     requested_at: Instant,
     bytes: usize,
 }
 
 impl LogWrites {
     /// Starts without writes in flight. `written_commit` is the commit index on disk; the commit
-    /// index in `hard_state` may be higher.
-    pub fn new(hard_state: HardState, written_commit: Index) -> Self {
+    /// index in `hard_state` may be higher. The log ends with the entry `last`.
+    pub fn new(hard_state: HardState, written_commit: Index, last: LogStart) -> Self {
         LogWrites {
             hard_state,
             written_commit,
+            written_last: last,
+            position: position(hard_state, last),
             newest: 0,
             durable: 0,
             newest_vote: 0,
@@ -110,7 +120,11 @@ impl LogWrites {
         let requested_at = cx.now.instant;
         let last = entries.last().map_or(0, |entry| entry.index);
         let bytes = entries.iter().map(|entry| entry.data.len()).sum();
-        self.writes.push_back(Write { number, ready, last, requested_at, bytes });
+        if let Some(entry) = entries.last() {
+            self.written_last = LogStart { index: entry.index, term: Term(entry.term) };
+        }
+        let position = position(self.hard_state, self.written_last);
+        self.writes.push_back(Write { number, ready, last, position, requested_at, bytes });
         self.written_commit = self.hard_state.commit;
         let entries = entries.iter().map(encode_entry).collect();
         let write = LogWrite { entries, hard_state: Some(self.hard_state) };
@@ -125,8 +139,10 @@ impl LogWrites {
         }
     }
 
-    /// Adopts the hard state that the install of a snapshot has written to disk.
-    pub fn note_installed(&mut self, hard_state: HardState) {
+    /// Adopts the hard state and the empty log that the install of a snapshot has written to disk.
+    pub fn note_installed(&mut self, hard_state: HardState, start: LogStart) {
+        self.written_last = start;
+        self.position = position(hard_state, start);
         self.hard_state = hard_state;
         self.written_commit = hard_state.commit;
     }
@@ -141,6 +157,7 @@ impl LogWrites {
         while self.writes.front().is_some_and(|write| write.number <= number) {
             let write = self.writes.pop_front().expect("the queue has a first element");
             ready = ready.max(write.ready);
+            self.position = write.position;
             cx.raw.mut_store().set_durable(write.last);
         }
         cx.raw.on_persist_ready(ready);

@@ -88,6 +88,7 @@ impl Core {
                 sync_latency: self.sync_latency(),
                 needed_after: self.catch_up.announcement(&self.cx),
                 clock_ahead_ms: self.clock_ahead_ms(),
+                lineage: self.lineages.for_peer(to),
             };
             self.cx.outputs.push_back(output);
         }

@@ -76,13 +76,8 @@ impl<S: Storage> Dispatcher<S> {
     ) -> Result<(), R::Error> {
         let frame = |body: envelope::Body| Envelope {
             body: Some(body),
-            embedded: None,
             sent_unix_ms: now.unix.as_millis(),
-            spare_disk_bytes: 0,
-            mark: None,
-            sync_ms: None,
-            needed_after: None,
-            clock_ahead_ms: 0,
+            ..Envelope::default()
         };
 
         match output {
@@ -95,6 +90,7 @@ impl<S: Storage> Dispatcher<S> {
                 sync_latency,
                 needed_after,
                 clock_ahead_ms,
+                lineage,
             } => {
                 let mark = self.snapshots.live.health.mark();
                 let frame = Envelope {
@@ -103,9 +99,18 @@ impl<S: Storage> Dispatcher<S> {
                     needed_after,
                     clock_ahead_ms,
                     mark,
+                    lineage,
                     ..frame(envelope::Body::Raft(bytes))
                 };
                 runtime.send(to, urgent, frame, may_embed)
+            }
+            Output::SendLineage { to, lineage } => {
+                let frame = Envelope { lineage: Some(lineage), ..Envelope::default() };
+                runtime.send(to, true, frame, None)
+            }
+            Output::CompareChain { from, mark } => {
+                self.snapshots.live.health.note_peer(from, mark);
+                Ok(())
             }
             Output::SendProgress { to, id, index, source, wants_new_offer } => {
                 let progress = frames::progress(id, index, source, wants_new_offer);
@@ -158,6 +163,7 @@ impl<S: Storage> Dispatcher<S> {
                 runtime.pulled(receiver::Input::Installed(id))
             }
             Output::Refilled => runtime.start(Task::EndRefill),
+            Output::TailRestored => runtime.start(Task::ForgetTornTail),
             Output::Pins(pins) => {
                 self.snapshots.set_pins(&pins, now.instant);
                 runtime.start(Task::RetainSnapshots)

@@ -3,9 +3,14 @@
 //! Both have the node's key, so only a peer that hears both can tell them apart. It asks each
 //! process to identify itself when a node connects from a second address. A process that has moved
 //! leaves a connection that no longer responds.
+//!
+//! A node's lineage (`raft/lineage.rs`) cannot replace this rule: a fresh copy of an idle node has
+//! lost nothing, and would take the place of the original.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
+use ratoon_model::proto::internal::v1::Position;
 use ratoon_model::types::{Code, Failure, Instant, NodeId, UnixTime};
 
 /// Peers may see connections that arrive within this time in different orders.
@@ -23,6 +28,8 @@ pub struct ProcessId {
 pub struct Claim {
     /// The process behind the connection; `None` if it did not respond.
     pub process: Option<ProcessId>,
+    /// How far its Raft log has got; `None` if it did not say.
+    pub position: Option<Position>,
     /// When the connection arrived, by the monotonic clock of the peer that decides.
     pub arrived_at: Instant,
 }
@@ -55,15 +62,19 @@ impl ProcessId {
 }
 
 /// Decides which of two processes stays. The process that was connected first stays, because it may
-/// have acknowledged entries that the other process lacks. If both connected within `RACE_WINDOW`, the
-/// older process stays, so that all peers refuse the same process.
+/// have acknowledged entries that the other process lacks. If both connected within `RACE_WINDOW`,
+/// all peers must refuse the same process: the one whose log is behind, or else the younger one.
 pub fn judge_claims(earlier: Claim, later: Claim) -> ClaimVerdict {
     let is_race = later.arrived_at - earlier.arrived_at < RACE_WINDOW;
+    let behind = match (earlier.position, later.position) {
+        (Some(first), Some(second)) => (first.term, first.index).cmp(&(second.term, second.index)),
+        _ => Ordering::Equal,
+    };
     match (earlier.process, later.process) {
         (None, _) => ClaimVerdict::NoConflict,
         (Some(_), None) => ClaimVerdict::LaterUnidentified,
         (Some(first), Some(second)) if first == second => ClaimVerdict::NoConflict,
-        (Some(first), Some(second)) if is_race && second < first => {
+        (Some(first), Some(second)) if is_race && behind.then(second.cmp(&first)).is_lt() => {
             ClaimVerdict::EarlierIsDuplicate
         }
         (Some(_), Some(_)) => ClaimVerdict::LaterIsDuplicate,
@@ -88,8 +99,8 @@ mod tests {
 
     fn judge(earlier: Option<ProcessId>, later: Option<ProcessId>, gap: Duration) -> ClaimVerdict {
         judge_claims(
-            Claim { process: earlier, arrived_at: Instant::from_millis(500) },
-            Claim { process: later, arrived_at: Instant::from_millis(500) + gap },
+            Claim { process: earlier, position: None, arrived_at: Instant::from_millis(500) },
+            Claim { process: later, position: None, arrived_at: Instant::from_millis(500) + gap },
         )
     }
 
@@ -121,6 +132,19 @@ mod tests {
             judge(Some(YOUNG), Some(OLD), RACE_WINDOW - Duration::from_millis(1)),
             ClaimVerdict::EarlierIsDuplicate
         );
+    }
+
+    #[test]
+    fn in_a_race_the_process_whose_log_is_behind_stops_even_if_it_is_older() {
+        let claim = |process, index| Claim {
+            process: Some(process),
+            position: Some(Position { term: 2, index, has_voted: false }),
+            arrived_at: Instant::ZERO,
+        };
+        let copy = claim(OLD, 7);
+        let original = claim(YOUNG, 8);
+        assert_eq!(judge_claims(copy, original), ClaimVerdict::EarlierIsDuplicate);
+        assert_eq!(judge_claims(original, copy), ClaimVerdict::LaterIsDuplicate);
     }
 
     #[test]

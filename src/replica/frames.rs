@@ -9,8 +9,6 @@ use ratoon_model::types::{Index, NodeId, SnapshotId, UnixTime};
 use ratoon_raft::{Input, PeerReport};
 use ratoon_snapshot_proto::EmbeddedSnapshot;
 
-use crate::health::Health;
-
 /// Builds the frame that reports the result of a snapshot that a leader had offered.
 pub(super) fn report(index: Index, id: SnapshotId, ok: bool, reason: String) -> envelope::Body {
     let snapshot_id = Bytes::copy_from_slice(&id.0);
@@ -29,10 +27,9 @@ pub(super) fn progress(
     envelope::Body::PullProgress(PullProgress { snapshot_id, index, source, wants_new_offer })
 }
 
-/// Compares the chains, and converts a frame for the Raft core. Returns `None` if this release does
-/// not know the frame.
-pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<Input>, DecodeError> {
-    let is_intact = frame.mark.inspect(|mark| health.note_peer(from, *mark)).is_some();
+/// Converts a frame for the Raft core. Returns `None` if this release does not know the frame.
+pub fn input(from: NodeId, frame: Envelope) -> Result<Option<Input>, DecodeError> {
+    let Envelope { lineage, mark, .. } = frame;
     Ok(match frame.body {
         Some(envelope::Body::Raft(bytes)) => {
             let report = PeerReport {
@@ -41,12 +38,12 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
                 spare_disk_bytes: frame.spare_disk_bytes,
                 sync_latency: frame.sync_ms.map(Duration::from_millis),
                 needed_after: frame.needed_after,
-                is_intact,
+                is_intact: mark.is_some(),
             };
             let embedded = frame
                 .embedded
                 .map(|all| EmbeddedSnapshot { manifest: all.manifest, parts: all.parts });
-            Some(Input::Message { from, bytes, report, embedded })
+            Some(Input::Message { from, bytes, report, embedded, lineage, mark })
         }
         Some(envelope::Body::SnapshotReport(report)) => {
             Some(Input::SnapshotReport { from, index: report.index, ok: report.ok })
@@ -58,7 +55,7 @@ pub fn input(from: NodeId, frame: Envelope, health: &Health) -> Result<Option<In
             source: NodeId(progress.source),
             wants_new_offer: progress.wants_new_offer,
         }),
-        None => None,
+        None => lineage.map(|lineage| Input::Lineage { from, lineage }),
     })
 }
 

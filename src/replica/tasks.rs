@@ -28,6 +28,8 @@ pub enum Task {
     DiscardSnapshot(SnapshotId),
     /// See `Output::Refilled`.
     EndRefill,
+    /// See `Output::TailRestored`.
+    ForgetTornTail,
     /// Removes stored snapshots that are no longer needed.
     RetainSnapshots,
 }
@@ -53,7 +55,12 @@ impl Task {
             }
             Task::EndRefill => {
                 storage.directory().end_log_loss()?;
-                live.health.lock().log_loss = None;
+                let mut findings = live.health.lock();
+                findings.refill_reason = findings.log_loss.take().unwrap_or_default();
+                Ok(None)
+            }
+            Task::ForgetTornTail => {
+                storage.directory().forget_torn_tail()?;
                 Ok(None)
             }
             Task::RetainSnapshots => {

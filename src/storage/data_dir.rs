@@ -8,6 +8,7 @@
 //!   JOINING              the key of a node whose join has not finished
 //!   SEEDS                addresses and keys of the other nodes, for a start without a readable state
 //!   EVENTS               recent events, for operators; may be deleted
+//!   LINEAGE              the last starts of this node, and how far it has seen the others get
 //!   CLEAN                the node was stopped gracefully, and has read all its data since its last crash
 //!   raft/                the Raft log; `init` creates it after the first state
 //!   raft.witness         see `witness.rs`
@@ -49,13 +50,13 @@ use ratoon_model::codec::{
 use ratoon_model::limits::{COPIED_EVENTS_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_MAX};
 use ratoon_model::log::InstallPlan;
 use ratoon_model::proto::internal::v1::corruption::Cause;
-use ratoon_model::proto::internal::v1::{Corruption, EventLog};
+use ratoon_model::proto::internal::v1::{Corruption, EventLog, LineageRecord};
 use ratoon_model::proto::v1::ClusterEvent;
 use ratoon_model::storage::{Generations, StorageError};
 use ratoon_model::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
 use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
-use super::durable_file;
+use super::{durable_file, lineage_file, wal_check};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]
@@ -63,15 +64,15 @@ pub struct DataDir {
     path: PathBuf,
     /// The locks are held as long as these files are open.
     _locks: Vec<File>,
-    /// Held while EVENTS is replaced. A shutdown saves the events while a slow disk may still delay
-    /// the job that saves them, and both use the same temporary file.
-    saving_events: Mutex<()>,
+    /// Held while EVENTS or LINEAGE is replaced. A shutdown saves them while a slow disk may still
+    /// delay the job that saves them, and both use the same temporary file.
+    saving: Mutex<()>,
 }
 
 pub(super) const IDENTITY: &str = "identity";
 /// The files and directories that belong to one node besides its identity. The rest belongs to the
 /// machine: the settings, the lock, the reserve, and whatever the operator keeps here.
-pub(super) const NODE_FILES: [&str; 21] = [
+pub(super) const NODE_FILES: [&str; 23] = [
     "identity.partial",
     "raft",
     "raft.creating",
@@ -87,6 +88,8 @@ pub(super) const NODE_FILES: [&str; 21] = [
     "SEEDS",
     "EVENTS",
     "EVENTS.tmp",
+    "LINEAGE",
+    "LINEAGE.tmp",
     "JOINING",
     "CLEAN",
     "UNFINISHED",
@@ -191,7 +194,7 @@ impl DataDir {
 
     /// The data directory at `path`, for reading only: a node may run in it.
     pub fn unlocked(path: &Path) -> DataDir {
-        DataDir { path: path.to_owned(), _locks: Vec::new(), saving_events: Mutex::new(()) }
+        DataDir { path: path.to_owned(), _locks: Vec::new(), saving: Mutex::new(()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -473,7 +476,7 @@ impl DataDir {
     pub fn save_events(&self, events: Vec<ClusterEvent>) -> Result<(), StorageError> {
         let payload = EventLog { events }.encode_to_vec();
         let framed = frame::encode(EVENTS_VERSION, EVENTS_PLACE, &payload);
-        let _saving = self.saving_events.lock();
+        let _saving = self.saving.lock();
         durable_file::replace_with(&self.path.join("EVENTS"), &framed, || Ok(()))
     }
 
@@ -686,6 +689,23 @@ impl Generations for DataDir {
         durable_file::remove(&self.lost())
     }
 
+    fn has_torn_tail(&self) -> bool {
+        self.raft().join(wal_check::TORN_FILE).exists()
+    }
+
+    fn forget_torn_tail(&self) -> Result<(), StorageError> {
+        durable_file::remove(&self.raft().join(wal_check::TORN_FILE))
+    }
+
+    fn lineage(&self) -> Result<LineageRecord, StorageError> {
+        lineage_file::load(&self.path)
+    }
+
+    fn save_lineage(&self, record: &LineageRecord) -> Result<(), StorageError> {
+        let _saving = self.saving.lock();
+        lineage_file::save(&self.path, record)
+    }
+
     fn rebuilt_index(&self) -> Result<Option<Index>, StorageError> {
         Ok(self.numbered(REBUILT_PREFIX)?.pop())
     }
@@ -739,48 +759,4 @@ fn read_corruption(generation: &Path) -> Result<Option<Corruption>, StorageError
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_directory_at_an_unsupported_level_is_refused_before_anything_is_changed() {
-        let root = tempfile::tempdir().unwrap();
-        let data = DataDir::open(root.path()).unwrap();
-        data.raise_feature_level(Release::THIS.levels.highest + 1).unwrap();
-        data.raise_feature_level(Release::THIS.levels.lowest).unwrap();
-        fs::remove_dir(data.incoming()).unwrap();
-        drop(data);
-        assert!(matches!(DataDir::open(root.path()), Err(StorageError::Unsupported(_))));
-        assert!(!root.path().join("incoming").exists());
-    }
-
-    #[test]
-    fn a_corrupt_note_of_the_level_does_not_prevent_a_start() {
-        let root = tempfile::tempdir().unwrap();
-        fs::write(root.path().join("LEVEL"), "corrupt").unwrap();
-        assert_eq!(DataDir::open(root.path()).unwrap().feature_level().unwrap(), None);
-    }
-
-    #[test]
-    fn two_threads_can_save_the_events_at_once() {
-        let root = tempfile::tempdir().unwrap();
-        let data = DataDir::open(root.path()).unwrap();
-        let save_repeatedly = || (0..20).for_each(|_| data.save_events(Vec::new()).unwrap());
-        std::thread::scope(|scope| {
-            scope.spawn(save_repeatedly);
-            save_repeatedly();
-        });
-    }
-
-    #[test]
-    fn a_disk_that_can_hold_no_more_files_is_full() {
-        let root = tempfile::tempdir().unwrap();
-        let measured = statvfs(root.path()).unwrap();
-        let disk = |f_files, f_favail| {
-            usable_bytes(&StatVfs { f_bavail: 9, f_frsize: 2, f_files, f_favail, ..measured })
-        };
-        assert_eq!(disk(1 << 20, FREE_FILES_MIN), 18);
-        assert_eq!(disk(1 << 20, FREE_FILES_MIN - 1), 0);
-        assert_eq!(disk(0, 0), 18, "the file system has no limit");
-    }
-}
+mod tests;

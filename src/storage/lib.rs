@@ -11,6 +11,7 @@ mod data_dir;
 mod database_files;
 mod durable_file;
 mod join_records;
+mod lineage_file;
 mod log_records;
 mod log_size;
 mod newest_versions;

@@ -49,8 +49,8 @@ const BATCH_HEADER_BYTES: usize = 12;
 /// the last complete record's sequence number. The operations of the torn record are in between.
 /// Without this limit, bytes of a value could be taken for a write.
 const SEQUENCE_AHEAD_MAX: u64 = 1 << 24;
-/// Copy of a torn tail, for inspection.
-const TORN_FILE: &str = "TORN";
+/// Copy of a torn tail. It exists while an acknowledged write may be missing.
+pub(super) const TORN_FILE: &str = "TORN";
 
 /// A torn tail that was cut off.
 #[derive(Clone, PartialEq, Eq, Debug)]

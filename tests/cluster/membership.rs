@@ -1,7 +1,6 @@
 //! Changes of membership: nodes join, are removed, are offline for a long time, or lose their data.
 
 use std::fs;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ratoon_client::{CollectionName, Consistency};
@@ -207,31 +206,4 @@ fn a_follower_can_restart_with_a_new_address() {
     });
     cluster.wait_for("a ready node", |cluster| cluster.node(moved).is_ready().then_some(()));
     cluster.wait_until_equal();
-}
-
-#[test]
-fn a_node_that_was_restored_from_an_old_copy_exits_and_is_refilled_at_its_next_start() {
-    let mut cluster = Cluster::of_three(&[]);
-    let restored = cluster.leader() % 3 + 1;
-    cluster.stop(restored);
-    let data = cluster.node(restored).data.clone();
-    let copy = cluster.directory().join("copy");
-    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
-    assert!(copied.expect("cp starts").success());
-    cluster.start(restored);
-    cluster.ok(&["namespace", "create", "lab"]);
-    cluster.ok(&["collection", "create", "lab/notes"]);
-    cluster.wait_until_equal();
-
-    cluster.kill(restored);
-    fs::remove_dir_all(&data).expect("the data is deleted");
-    fs::rename(&copy, &data).expect("the copy takes its place");
-    cluster.launch(restored);
-    let exit = cluster.wait_for_exit(restored);
-    assert_eq!(exit.code, Some(3), "{}", exit.log);
-    assert!(exit.log.contains("has lost acknowledged entries"), "{}", exit.log);
-    assert!(data.join("LOST").exists(), "it could vote before it hears from the leader again");
-    cluster.start(restored);
-    cluster.wait_until_equal();
-    cluster.wait_for("the end of the refill", |_| (!data.join("LOST").exists()).then_some(()));
 }

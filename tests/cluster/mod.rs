@@ -6,4 +6,5 @@ mod channels;
 mod membership;
 mod multiplexing;
 mod replacement;
+mod rollbacks;
 mod slow_quorum;

@@ -14,12 +14,13 @@ use ratoon_core::replica::{
 };
 use ratoon_core::store::{self, Genesis, State};
 use ratoon_model::log::{HardState, LogStart, LogStore};
+use ratoon_model::proto::internal::v1::LineageRecord;
 use ratoon_model::storage::memory::{MemoryState, MemoryStorage};
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, Storage};
 use ratoon_model::types::{
     Addresses, ClusterId, Node, NodeId, NodeKey, Register, RegisteredClient, Term, UnixTime,
 };
-use ratoon_raft::{Config, Core};
+use ratoon_raft::{Boot, Config, Core, log_position, record_start};
 use ratoon_snapshot_io::store::{Catalog, DigestCache, MemorySnapshotStore, PinPolicy};
 use ratoon_snapshot_proto::{RateLimit, Sender, receiver, sender};
 
@@ -102,6 +103,7 @@ impl Cluster {
         let drift = self.random.between(950, 1050);
         let machine = Machine {
             disk,
+            old_disk: None,
             process: None,
             life: 0,
             moves: 0,
@@ -149,12 +151,12 @@ impl Cluster {
         let machine = self.machine_mut(node);
         machine.paused_until_us = 0;
         machine.disk.data.log().set_unreadable(false);
-        let Some(opened) = self.open_disk(node)? else { return Ok(()) };
+        let Some((opened, lineage)) = self.open_disk(node)? else { return Ok(()) };
         if opened.live.register().keyring.is_removed(node) {
             self.retire(node);
             return Ok(());
         }
-        self.start_process(node, opened)?;
+        self.start_process(node, opened, lineage)?;
         self.start_jobs(node);
         let tick_us = self.machine(node).tick_us;
         self.push_machine(node, tick_us, MachineEvent::Tick);
@@ -165,9 +167,12 @@ impl Cluster {
         self.resume_pull(node)
     }
 
-    /// Completes an interrupted install and returns the live generation of the state. None: the
-    /// disk failed.
-    fn open_disk(&mut self, node: NodeId) -> Result<Option<OpenedState<MemoryState>>> {
+    /// Completes an interrupted install and returns the live generation of the state and the lineage.
+    /// None: the disk failed.
+    fn open_disk(
+        &mut self,
+        node: NodeId,
+    ) -> Result<Option<(OpenedState<MemoryState>, LineageRecord)>> {
         self.maybe_break_disk(node, BOOT_FAILURES);
         let data = self.machine(node).disk.data.clone();
         let redone = data.directory().redo_install_at_boot(data.log());
@@ -183,6 +188,7 @@ impl Cluster {
                 Ok(data.directory().state(generation).expect("the current generation exists"))
             },
         );
+        let lineage = record_start(&data, self.machine(node).life, log_position(data.log())?);
         if self.machine(node).disk.data.fuse().is_blown() {
             // The next start repeats everything that this one did.
             self.figures.halts += 1;
@@ -195,10 +201,15 @@ impl Cluster {
         if opened.state.is_none() {
             self.checks.loses_state(node);
         }
-        Ok(Some(opened))
+        Ok(Some((opened, lineage?)))
     }
 
-    fn start_process(&mut self, node: NodeId, opened: OpenedState<MemoryState>) -> Result<()> {
+    fn start_process(
+        &mut self,
+        node: NodeId,
+        opened: OpenedState<MemoryState>,
+        lineage: LineageRecord,
+    ) -> Result<()> {
         let boot_seed = self.random.next_u64();
         let now_us = self.now_us;
         let cluster = self.id;
@@ -217,7 +228,7 @@ impl Cluster {
             logger.clone(),
         ));
         snapshots.log_starts_at(log.start().index);
-        let boot = opened.boot(&log, snapshots.newest())?;
+        let boot = Boot { lineage, ..opened.boot(&data, snapshots.newest())? };
         let OpenedState { live: running, state, .. } = opened;
         self.checks.boot(node, log.hard_state(), &boot)?;
         self.checks.mirror_log(node, &log)?;
@@ -390,6 +401,7 @@ impl Disk {
             seed_keys: Arc::default(),
             chain: Vec::new(),
             taint: Default::default(),
+            is_old_copy: false,
         }
     }
 }

@@ -339,8 +339,7 @@ impl Cluster {
                 self.send_on_stream(to, from, Packet::Removed);
             }
             Packet::Frame(bytes) => {
-                let health = &self.machine_mut(to).alive().live.health;
-                if let Some(input) = frames::input(from, decode_envelope(bytes)?, health)? {
+                if let Some(input) = frames::input(from, decode_envelope(bytes)?)? {
                     self.report(to, input);
                 }
             }

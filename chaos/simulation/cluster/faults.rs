@@ -48,6 +48,8 @@ pub enum Fault {
     LogRead,
     /// A machine is lost permanently.
     Loss,
+    /// A disk is copied, or rolled back to its copy.
+    OldDisk,
     /// The disk of a machine has only its reserve left, or is slow for long enough to cause a handover.
     FullDisk,
     /// The disk has space again.
@@ -79,6 +81,7 @@ impl Cluster {
             Fault::Loss,
             Fault::FullDisk,
             Fault::Stop,
+            Fault::OldDisk,
         ] {
             self.plan_fault(fault);
         }
@@ -103,6 +106,7 @@ impl Cluster {
             Fault::BitFlip => faults.bit_flip_ms,
             Fault::LogRead => faults.log_read_ms,
             Fault::Loss => faults.loss_ms,
+            Fault::OldDisk => faults.old_disk_ms,
             Fault::FullDisk => faults.full_disk_ms,
             Fault::Heal(_) | Fault::Unclog(_) | Fault::FreeDisk(_) | Fault::CompactAll => 0,
         };
@@ -166,7 +170,7 @@ impl Cluster {
                 let node = *self.random.pick(&nodes);
                 self.run_operator_request(node);
             }
-            Fault::BitFlip | Fault::LogRead | Fault::Loss => {
+            Fault::BitFlip | Fault::LogRead | Fault::Loss | Fault::OldDisk => {
                 let node = *self.random.pick(&nodes);
                 self.corruption(node, &fault)?;
             }
@@ -227,6 +231,7 @@ impl Cluster {
         match fault {
             Fault::BitFlip => self.flip_bit(node),
             Fault::LogRead => self.machine(node).disk.data.log().set_unreadable(true),
+            Fault::OldDisk => self.copy_or_restore_disk(node)?,
             _ => self.lose_machine(node)?,
         }
         Ok(())

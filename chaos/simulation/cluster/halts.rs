@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use ratoon_core::FEATURES;
 use ratoon_core::store::State;
 use ratoon_model::log::{HardState, LogStart};
-use ratoon_model::storage::{Generations, StateStorage, Storage};
+use ratoon_model::storage::{StateStorage, Storage};
 use ratoon_model::types::{ConfState, NodeId};
 use ratoon_raft::{Core, Halt};
 
@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Passes an input to a core. Returns false if the core halted the process, which only an
-    /// unreadable log may cause.
+    /// unreadable log or a rollback may cause.
     pub(super) fn call_core(
         &mut self,
         node: NodeId,
@@ -44,6 +44,10 @@ impl Cluster {
                 self.halt_by_log(node)?;
                 Ok(false)
             }
+            Err(halt) if halt.needs_refill() => {
+                self.restart_for_refill(node, &halt)?;
+                Ok(false)
+            }
             Err(halt) => bail!("it halts: {halt}"),
         }
     }
@@ -54,19 +58,23 @@ impl Cluster {
         self.crash_for_a_while(node)
     }
 
-    /// Destroys a machine or its log, if the cluster can tolerate that: no other lost machine is
+    /// Whether the cluster can tolerate the loss of a machine or its log: no other lost machine is
     /// still a member, and the remaining voters are a quorum, of which one knows the newest
     /// membership. Without that voter, they could wait for the lost machine forever.
-    pub(super) fn lose_machine(&mut self, node: NodeId) -> Result<()> {
-        let may_be_lost = self.lost_members().is_empty()
+    pub(super) fn may_be_lost(&self, node: NodeId) -> bool {
+        self.lost_members().is_empty()
             && !self.operator_removes()
             && !self.needs_all_nodes()
             && !self.checks.is_removed(node)
             && !self.machine(node).is_retired
             && self
                 .newest_members(|other| other != node && self.is_voter(other))
-                .is_some_and(|members| may_lose(&members, node));
-        if !may_be_lost {
+                .is_some_and(|members| may_lose(&members, node))
+    }
+
+    /// Destroys a machine or its log, if the cluster can tolerate that.
+    pub(super) fn lose_machine(&mut self, node: NodeId) -> Result<()> {
+        if !self.may_be_lost(node) {
             return Ok(());
         }
         if self.random.chance(500) {
@@ -102,8 +110,7 @@ impl Cluster {
     /// Whether a member does not vote, because it has lost its log and the leader has not refilled
     /// it yet.
     pub(super) fn has_lost_log(&self) -> bool {
-        let loss = |node| self.machine(node).disk.data.directory().log_loss();
-        self.members().into_iter().any(|node| matches!(loss(node), Ok(Some(_))))
+        self.members().into_iter().any(|node| self.machine(node).needs_refill())
     }
 
     /// Whether the node is running and considers itself a voter.

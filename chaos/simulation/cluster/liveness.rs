@@ -301,7 +301,7 @@ impl Cluster {
 
         for (node, process) in running {
             let is_member = leading.core.status().conf_state.contains(node);
-            let is_reliable = quorum.contains(&node) || !process.live.health.has_lost_log();
+            let is_reliable = quorum.contains(&node) || !self.machine(node).needs_refill();
             let applied = process.core.applied_index();
             if is_member
                 && is_reliable
@@ -322,7 +322,7 @@ impl Cluster {
     fn is_still_quorum(&self, quorum: &BTreeSet<NodeId>) -> bool {
         let processes = quorum.iter().filter_map(|node| {
             let process = self.machine(*node).process.as_ref()?;
-            (!process.live.health.has_lost_log()).then_some((*node, process))
+            (!self.machine(*node).needs_refill()).then_some((*node, process))
         });
         let processes: BTreeMap<_, _> = processes.collect();
         let is_quorum = |members: &ConfState| {

@@ -11,6 +11,7 @@ use ratoon_core::replica::{
     Snapshots, Task,
 };
 use ratoon_model::storage::memory::{MemoryCheckpoint, MemoryState, MemoryStorage};
+use ratoon_model::storage::{Generations, Storage};
 use ratoon_model::types::{
     Index, Instant, Issued, Node, NodeId, NodeKey, Now, Pin, Register, SnapshotId, UnixTime,
 };
@@ -23,6 +24,7 @@ use super::bulk_receiver::BulkReceiver;
 use super::bulk_sender::BulkSender;
 use super::calls::Origin;
 use super::jobs::Jobs;
+use super::old_disks::OldDisk;
 use super::rot::Taint;
 use super::staging::Staging;
 use super::workers::{Worker, Workers};
@@ -31,6 +33,7 @@ use crate::world::Reply;
 
 pub struct Machine {
     pub disk: Disk,
+    pub old_disk: Option<OldDisk>,
     pub process: Option<Process>,
     /// Number of boots so far, which identifies the current process.
     pub life: u64,
@@ -81,6 +84,8 @@ pub struct Disk {
     /// Its own key, and the keys of its sponsors.
     pub chain: Vec<NodeKey>,
     pub taint: Taint,
+    /// The disk was rolled back, and its node does not know that yet.
+    pub is_old_copy: bool,
 }
 
 pub struct Stored {
@@ -198,6 +203,11 @@ impl Machine {
     /// The end of the current pause, if there is one.
     pub fn paused_until(&self, now_us: u64) -> Option<u64> {
         (self.paused_until_us > now_us).then_some(self.paused_until_us)
+    }
+
+    /// Whether the node waits for a refill, or will once it has heard from another.
+    pub fn needs_refill(&self) -> bool {
+        self.disk.is_old_copy || matches!(self.disk.data.directory().log_loss(), Ok(Some(_)))
     }
 
     /// The process, which must be running.

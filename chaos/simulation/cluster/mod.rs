@@ -19,6 +19,7 @@ pub mod keys;
 mod liveness;
 mod machine;
 mod network;
+mod old_disks;
 mod operations;
 mod operator;
 mod recovery;

@@ -52,6 +52,7 @@ impl Cluster {
         for node in &nodes {
             let status = self.machine(*node).process.as_ref().map(|it| it.live.health.status());
             if self.machine(*node).disk.taint.differs
+                || self.machine(*node).disk.is_old_copy
                 || status.iter().any(|it| *it != Default::default())
             {
                 return Err(format!("node {node} is not repaired: {status:?}"));

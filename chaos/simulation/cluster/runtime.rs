@@ -28,7 +28,11 @@ impl Cluster {
         self.push_machine(node, tick_us, MachineEvent::Tick);
         self.check_bounds(node)?;
         self.check_blame(node)?;
-        self.run_core(node, true)
+        self.run_core(node, true)?;
+        if self.is_running(node) {
+            self.maybe_save_lineage(node)?;
+        }
+        Ok(())
     }
 
     pub(super) fn wake(&mut self, node: NodeId) -> Result<()> {

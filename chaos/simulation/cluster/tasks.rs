@@ -23,7 +23,9 @@ impl Cluster {
     pub(super) fn start_task(&mut self, node: NodeId, task: Task) {
         let disk = &self.settings.disk;
         let mean_us = match task {
-            Task::Flush { .. } | Task::FlushDeletions | Task::EndRefill => disk.flush_us,
+            Task::Flush { .. } | Task::FlushDeletions | Task::EndRefill | Task::ForgetTornTail => {
+                disk.flush_us
+            }
             Task::ReadEntries { .. } | Task::DiscardSnapshot(_) | Task::RetainSnapshots => {
                 disk.read_us
             }
@@ -56,7 +58,7 @@ impl Cluster {
             }
             Task::EndRefill => self.figures.logs_refilled += 1,
             Task::RetainSnapshots => self.check_retained(node)?,
-            Task::Flush { .. } | Task::DiscardSnapshot(_) => {}
+            Task::Flush { .. } | Task::DiscardSnapshot(_) | Task::ForgetTornTail => {}
         }
         if let Some(input) = done? {
             self.report(node, input);

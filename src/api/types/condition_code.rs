@@ -125,6 +125,15 @@ conditions! {
     /// The Raft log of a node is unreadable, or may be incomplete.
     LogCorrupt = "log_corrupt", Critical, after 0 s,
         "start all other nodes, then restart this one if that lasts; if they are lost: ratoon cluster recover";
+    /// A node has dropped an unreadable write from the end of its Raft log, which it may have acknowledged.
+    LogTailDropped = "log_tail_dropped", Warning, after 0 s,
+        "a power loss can cause this without harm; check the last writes before it, then delete raft/TORN in the data directory";
+    /// A node that started within the last hour had an old or corrupt Raft log, which the others have refilled.
+    LogRefilled = "log_refilled", Notice, after 0 s,
+        "the node votes again; check its disk, unless you have restored it from a copy";
+    /// A copy of a node's data directory was started beside that node in the last 10 minutes.
+    NodeCopied = "node_copied", Warning, after 0 s,
+        "the copy was refused; delete it, and add nodes with `ratoon node add`";
     /// A node has found corruption in its data, and is repairing it.
     StateCorrupt = "state_corrupt", Warning, after 0 s,
         "it repairs itself from the other nodes; check its disk";

@@ -32,8 +32,10 @@ pub struct OpenedState<S> {
 }
 
 impl<S: StateStorage> OpenedState<S> {
-    /// What the Raft core starts with. `offer` is a stored snapshot that it can send to followers.
-    pub fn boot(&self, log: &impl LogStorage, offer: Option<Offer>) -> Result<Boot, KvError> {
+    /// What the Raft core starts with, except for the lineage. `offer` is a stored snapshot that it
+    /// can send to followers.
+    pub fn boot(&self, storage: &impl Storage, offer: Option<Offer>) -> Result<Boot, KvError> {
+        let log = storage.log();
         let state = self.state.as_ref();
         Ok(Boot {
             hard_state: log.hard_state(),
@@ -48,6 +50,8 @@ impl<S: StateStorage> OpenedState<S> {
             state_bytes: self.live.current().map_or(Ok(0), |(_, db)| db.approximate_bytes())?,
             condition: self.live.health.condition(),
             has_lost_log: self.live.health.has_lost_log(),
+            has_torn_tail: storage.directory().has_torn_tail(),
+            lineage: Default::default(),
         })
     }
 }

@@ -86,7 +86,9 @@ impl Job for SelfCheck {
         let pause = 2 * POLL_INTERVAL;
         let generation = live.generation();
         let has_intact_state = || live.health().mark().is_some();
-        let is_due = !live.health().is_checked() && has_intact_state();
+        // Before its refill, an old copy of a disk does not know which packs it should have.
+        let is_due =
+            !live.health().is_checked() && has_intact_state() && !live.health().has_lost_log();
         let is_first_step = std::mem::replace(&mut self.is_starting, false);
         if is_first_step || !is_due {
             return Ok(JobStep::Idle { pause });

@@ -18,6 +18,8 @@ pub(super) const OTHERS_HAVE_LEADER: &str =
 pub(super) const NEVER_CONNECTED: &str =
     "start it, or repair its network; if it is no longer wanted: `ratoon node remove`";
 pub(super) const UNCONFIRMED_ADDRESS: &str = "check its `advertise.*` settings, and the network to that address; the old address stays in use";
+pub(super) const TORN_TAIL: &str = "start all voters: it votes once it has heard from each; if one is lost for \
+    good, accept the risk by deleting raft/TORN in this node's data directory, and restart it";
 
 /// For a channel that does not work. `None` if the peer may simply be down.
 pub(super) fn channel(channel: &PeerChannel) -> Option<&'static str> {

@@ -17,6 +17,7 @@ const CLOCK_DIFFERENCE_MS_MAX: u64 = 10_000;
 /// off for this long without a warning.
 const CLOCK_STEP_MS_MAX: u64 = 7 * DAY_MS;
 const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
+const REFILL_NOTICE_MS: u64 = 3_600_000;
 const SLOW_COMMIT_MS: u64 = 250;
 /// The jobs whose failures other rules already report. They are skipped here, because one cause
 /// must not raise two alerts.
@@ -33,6 +34,7 @@ pub(super) fn findings(status: &NodeStatus, now: Now) -> Vec<Finding> {
     node.clock();
     node.certificates(now.unix);
     node.integrity();
+    node.lost_writes();
     node.upgrade();
     node.jobs();
     node.found
@@ -369,6 +371,30 @@ impl Node<'_> {
                 ShownTime(*expires_unix_ms)
             );
             self.found.push(Finding::new(code, format!("{}: {path}", self.name), message));
+        }
+    }
+
+    /// The rules about copies of a data directory, and about writes that a disk has lost.
+    fn lost_writes(&mut self) {
+        let status = self.status;
+        if !status.refill_reason.is_empty() && status.uptime_ms < REFILL_NOTICE_MS {
+            let rest = format!("has had its Raft log refilled: {}", status.refill_reason);
+            self.add(Code::LogRefilled, rest);
+        }
+
+        // With other voters and a leader, the node is about to catch up.
+        let is_alone = status.voters.len() <= 1;
+        if status.has_torn_tail && (is_alone || status.leader == 0) {
+            let rest = "has dropped an unreadable write from the end of its Raft log, which it may have acknowledged";
+            let advice = if is_alone { "" } else { advice::TORN_TAIL };
+            self.found.push(self.own(Code::LogTailDropped, rest.to_owned()).advising(advice));
+        }
+
+        for (node, address) in &status.refused_copies {
+            let name = node_name(*node);
+            let message =
+                format!("a copy of the disk of {name} was started beside it, at UDP {address}");
+            self.found.push(Finding::new(Code::NodeCopied, name, message));
         }
     }
 

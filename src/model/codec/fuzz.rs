@@ -193,6 +193,7 @@ fn envelopes() {
             sync_ms: None,
             needed_after: None,
             clock_ahead_ms: 0,
+            lineage: None,
         })
         .to_vec()
     };

@@ -6,7 +6,8 @@ use ratoon_api::limits::SHARED_EVENTS_MAX;
 
 use super::DecodeError;
 use crate::limits::{
-    EMBEDDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KNOWN_NODES_MAX, MANIFEST_PARTS_MAX, MIB, NODES_MAX,
+    EMBEDDED_BYTES_MAX, FORWARDED_COMMANDS_MAX, KNOWN_NODES_MAX, LINEAGE_STARTS_MAX,
+    MANIFEST_PARTS_MAX, MIB, NODES_MAX,
 };
 use crate::proto::fields::{Fields, count_nested};
 use crate::proto::internal::v1::{Envelope, PeerRequest, PeerResponse};
@@ -15,6 +16,8 @@ const EMBEDDED_FIELD: u32 = 4;
 const EMBEDDED_PARTS_FIELD: u32 = 2;
 /// Largest embedded snapshot with its manifest and framing, bytes.
 const EMBEDDED_FIELD_BYTES_MAX: usize = EMBEDDED_BYTES_MAX + 2 * MIB;
+const LINEAGE_FIELD: u32 = 11;
+const STARTS_FIELD: u32 = 1;
 const STATUS_FIELD: u32 = 3;
 const TRANSFERS_FIELD: u32 = 16;
 const PINS_FIELD: u32 = 20;
@@ -56,6 +59,7 @@ pub fn decode_envelope(bytes: Bytes) -> Result<Envelope, DecodeError> {
         }
     }
     bound(WHAT, &bytes, &[EMBEDDED_FIELD], EMBEDDED_PARTS_FIELD, MANIFEST_PARTS_MAX)?;
+    bound(WHAT, &bytes, &[LINEAGE_FIELD], STARTS_FIELD, LINEAGE_STARTS_MAX)?;
     Envelope::decode(bytes).map_err(|e| DecodeError::malformed(WHAT, e.to_string()))
 }
 
@@ -124,8 +128,8 @@ mod tests {
 
     use super::*;
     use crate::proto::internal::v1::{
-        EmbeddedSnapshot, KnownAddresses, NodeAddresses, ProposeCall, envelope, peer_request,
-        peer_response,
+        EmbeddedSnapshot, KnownAddresses, Lineage, NodeAddresses, ProposeCall, envelope,
+        peer_request, peer_response,
     };
     use crate::proto::v1;
 
@@ -154,6 +158,18 @@ mod tests {
         let parts = vec![Bytes::from(vec![0; EMBEDDED_FIELD_BYTES_MAX])];
         let large = Envelope { embedded: Some(embedded(parts)), ..Envelope::default() };
         assert!(decode_envelope(encode_envelope(&large)).is_err());
+    }
+
+    #[test]
+    fn an_envelope_with_too_many_starts_is_refused() {
+        let decode = |count| {
+            let lineage = Lineage { starts: vec![Default::default(); count], receiver: None };
+            decode_envelope(encode_envelope(&Envelope {
+                lineage: Some(lineage),
+                ..Envelope::default()
+            }))
+        };
+        assert!(decode(LINEAGE_STARTS_MAX).is_ok() && decode(LINEAGE_STARTS_MAX + 1).is_err());
     }
 
     #[test]

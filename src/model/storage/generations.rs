@@ -9,7 +9,7 @@ use ratoon_api::fault::{self, Point};
 
 use super::{LogStorage, StorageError};
 use crate::log::InstallPlan;
-use crate::proto::internal::v1::Corruption;
+use crate::proto::internal::v1::{Corruption, LineageRecord};
 use crate::types::{FeatureLevel, Index};
 
 /// The directory with the states of a node. Each install creates a state with the next generation
@@ -43,6 +43,14 @@ pub trait Generations {
     fn log_loss(&self) -> Result<Option<String>, StorageError>;
     /// Clears the log-loss marker. Call it once a leader has refilled the log.
     fn end_log_loss(&self) -> Result<(), StorageError>;
+    /// Whether a start has dropped an unreadable write from the end of the log.
+    fn has_torn_tail(&self) -> bool;
+    /// Clears `has_torn_tail`. Call it once the node has caught up with other voters.
+    fn forget_torn_tail(&self) -> Result<(), StorageError>;
+    /// Returns what `save_lineage` has saved; an empty record if that is lost or corrupt.
+    fn lineage(&self) -> Result<LineageRecord, StorageError>;
+    /// Replaces the record durably. After `DiskFull`, the old record is still there.
+    fn save_lineage(&self, record: &LineageRecord) -> Result<(), StorageError>;
     /// The applied index of the state that a stopping node has copied because it had lost a file.
     fn rebuilt_index(&self) -> Result<Option<Index>, StorageError>;
     /// Puts the copied state (see `rebuilt_index`) in the place of the live generation, which must

@@ -4,14 +4,18 @@
 //! processes were asked who they are. These questions are the only streams that the accepting side
 //! of a connection opens. `ratoon_core::replica::judge_claims` decides.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use prost::Message;
 use ratoon_core::replica::{Claim, ClaimVerdict, ProcessId, judge_claims};
 use ratoon_model::limits::{KIB, RAFT_IDLE_TIMEOUT};
+use ratoon_model::proto::internal::v1::Position;
 use ratoon_model::types;
-use ratoon_model::types::UnixTime;
+use ratoon_model::types::{NodeId, UnixTime};
 use ratoon_net::{Connection, NetError};
 use slog::{Logger, warn};
 use tokio::time::{Instant, timeout};
@@ -20,14 +24,24 @@ use super::{Context, Inbound};
 
 /// Asks for the `ProcessId`.
 const IDENTIFY: &[u8] = b"identify";
+/// Asks for the `Position`. The answer begins with the question, unless it is from release 0.5.
+const POSITION: &[u8] = b"position ";
 /// Tells a process to stop. The address of the process that stays follows.
 const DUPLICATE: &[u8] = b"duplicate ";
 const FRAME_BYTES_MAX: usize = KIB;
 /// The timeout for a question. The connection of a dead process times out within this time anyway.
 const ANSWER_TIMEOUT: Duration = RAFT_IDLE_TIMEOUT;
+/// How long the status names a copy that was refused.
+const REFUSAL_SHOWN_FOR: Duration = Duration::from_mins(10);
+
+/// Reads the position of this node's Raft log; `None` if that fails.
+pub type ReadPosition = Box<dyn Fn() -> Option<Position> + Send + Sync>;
 
 pub(super) struct Claims {
     own: ProcessId,
+    position: ReadPosition,
+    /// The last copy of each node that was refused.
+    refused: Mutex<BTreeMap<NodeId, (SocketAddr, Instant)>>,
     began: Instant,
     /// The accepted connections, in the order of their arrival.
     accepted: Mutex<Vec<Accepted>>,
@@ -48,11 +62,34 @@ pub(super) struct Registration<'a> {
 }
 
 impl Claims {
-    pub fn new() -> Claims {
+    pub fn new(position: ReadPosition) -> Claims {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let started_at = UnixTime::ZERO + since_epoch;
         let own = ProcessId { started_at, random: rand::random() };
-        Claims { own, began: Instant::now(), accepted: Mutex::default() }
+        Claims {
+            own,
+            position,
+            refused: Mutex::default(),
+            began: Instant::now(),
+            accepted: Mutex::default(),
+        }
+    }
+
+    /// The addresses of the copies that were refused recently, by node.
+    pub fn refused_copies(&self) -> impl Iterator<Item = (u64, String)> {
+        let mut refused = self.refused.lock();
+        refused.retain(|_, (_, at)| at.elapsed() < REFUSAL_SHOWN_FOR);
+        refused.clone().into_iter().map(|(node, (address, _))| (node.0, address.to_string()))
+    }
+
+    async fn refuse(&self, duplicate: &Connection, kept: &Connection, logger: &Logger) {
+        let kept = kept.remote_address().to_string();
+        warn!(logger, "two processes run as one node; one data directory is a copy of the other";
+            "peer" => duplicate.peer().0, "kept" => &kept, "refused" => %duplicate.remote_address());
+        self.refused.lock().insert(duplicate.peer(), (duplicate.remote_address(), Instant::now()));
+        // A process that misses the refusal dials again, and is refused again.
+        let _confirmed = ask(duplicate, &[DUPLICATE, kept.as_bytes()].concat()).await;
+        duplicate.close("another process runs as this node");
     }
 
     pub fn register(&self, connection: &Connection) -> Registration<'_> {
@@ -79,10 +116,10 @@ impl Registration<'_> {
             match judge_claims(earlier, later) {
                 ClaimVerdict::NoConflict => {}
                 ClaimVerdict::EarlierIsDuplicate => {
-                    refuse(&rival.connection, connection, logger).await;
+                    self.claims.refuse(&rival.connection, connection, logger).await;
                 }
                 ClaimVerdict::LaterIsDuplicate => {
-                    refuse(connection, &rival.connection, logger).await;
+                    self.claims.refuse(connection, &rival.connection, logger).await;
                     return false;
                 }
                 ClaimVerdict::LaterUnidentified => {
@@ -104,9 +141,12 @@ impl Drop for Registration<'_> {
 
 impl Accepted {
     async fn claim(&self) -> Claim {
-        let answer = ask(&self.connection, IDENTIFY).await;
-        let process = answer.and_then(|answer| ProcessId::decode(&answer));
-        Claim { process, arrived_at: self.arrived_at }
+        let connection = &self.connection;
+        let (process, position) =
+            tokio::join!(ask(connection, IDENTIFY), ask(connection, POSITION));
+        let process = process.and_then(|answer| ProcessId::decode(&answer));
+        let position = position.and_then(|it| Position::decode(it.strip_prefix(POSITION)?).ok());
+        Claim { process, position, arrived_at: self.arrived_at }
     }
 }
 
@@ -124,8 +164,15 @@ pub(super) async fn answer_all(
             let refusal = Inbound::Duplicate { by: connection.peer(), address };
             context.inbound.send(refusal).await.map_err(|_| NetError::Closed)?;
         }
+        let response = if question == POSITION
+            && let Some(position) = (context.claims.position)()
+        {
+            [POSITION, &position.encode_to_vec()].concat()
+        } else {
+            context.claims.own.encode().to_vec()
+        };
         // A peer that has given up needs no response.
-        if answer.write_frame(&context.claims.own.encode()).await.is_ok() {
+        if answer.write_frame(&response).await.is_ok() {
             let _finished = answer.finish();
         }
     }
@@ -140,13 +187,4 @@ async fn ask(connection: &Connection, question: &[u8]) -> Option<bytes::Bytes> {
         answer.read_frame(FRAME_BYTES_MAX).await
     };
     timeout(ANSWER_TIMEOUT, exchange).await.ok()?.ok()?
-}
-
-async fn refuse(duplicate: &Connection, kept: &Connection, logger: &Logger) {
-    let kept = kept.remote_address().to_string();
-    warn!(logger, "two processes run as one node; one data directory is a copy of the other";
-        "peer" => duplicate.peer().0, "kept" => &kept, "refused" => %duplicate.remote_address());
-    // A process that misses the refusal dials again, and is refused again.
-    let _confirmed = ask(duplicate, &[DUPLICATE, kept.as_bytes()].concat()).await;
-    duplicate.close("another process runs as this node");
 }

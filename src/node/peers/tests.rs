@@ -27,7 +27,11 @@ fn node_of(identity: &Identity, listen: SocketAddr, inbound_max: usize) -> TestN
     let endpoint = endpoint_at(Channel::Raft, identity, listen);
     let address = endpoint.local_address();
     let (sender, inbound) = mpsc::channel(inbound_max);
-    TestNode { peers: Peers::start(endpoint, logger(), sender), inbound, address }
+    TestNode {
+        peers: Peers::start(endpoint, logger(), sender, Box::new(|| None)),
+        inbound,
+        address,
+    }
 }
 
 impl TestNode {

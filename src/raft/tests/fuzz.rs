@@ -199,7 +199,14 @@ fn conversations_with_a_node() {
                 needed_after: Some(from),
                 is_intact: true,
             };
-            let input = Input::Message { from: NodeId(from), bytes, report, embedded: None };
+            let input = Input::Message {
+                from: NodeId(from),
+                bytes,
+                report,
+                embedded: None,
+                lineage: None,
+                mark: None,
+            };
             match nodes[to as usize - 1].try_input(input) {
                 Ok(()) => verdict = Verdict::Accepted,
                 Err(Halt::LogLost { .. }) => return verdict,

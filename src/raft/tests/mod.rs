@@ -11,6 +11,7 @@ mod disk_space;
 mod flow_control;
 mod fuzz;
 mod install;
+mod lineage;
 mod membership;
 mod messages;
 mod pins;
@@ -18,6 +19,7 @@ mod proposals;
 mod refill;
 mod requests;
 mod snapshots;
+mod torn_tail;
 
 use std::time::Duration;
 
@@ -120,6 +122,8 @@ fn boot(hard_state: HardState, applied: Index) -> Boot {
     Boot {
         condition: Condition::Intact,
         has_lost_log: false,
+        has_torn_tail: false,
+        lineage: Default::default(),
         hard_state,
         applied,
         conf_state: members(),
@@ -339,7 +343,7 @@ impl Tester {
             needed_after: self.needed_after,
             is_intact: true,
         };
-        Input::Message { from, bytes, report, embedded: None }
+        Input::Message { from, bytes, report, embedded: None, lineage: None, mark: None }
     }
 
     fn deliver(&mut self, message: Message) {

@@ -104,7 +104,7 @@ pub(super) fn of_node(error: NodeError) -> Failure {
             "install the release that the other nodes run, and start again",
         ),
         NodeError::Halt(Halt::Log(ref log)) => of_fault(log.fault, &error),
-        NodeError::Halt(Halt::LogLost { .. }) => failure(
+        NodeError::Halt(Halt::LogLost { .. } | Halt::RolledBack { .. }) => failure(
             Code::Corrupt,
             &error,
             "start the node again, and the others refill its log; or run `ratoon node replace`",

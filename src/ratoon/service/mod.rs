@@ -361,8 +361,8 @@ async fn ask_to_join(
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     Stopped,
-    /// Its Raft log was rewritten, and the next process opens the new one. This process must not
-    /// run a node again.
+    /// Its Raft log was rewritten, or needs a refill, and the next process continues with that. This
+    /// process must not run a node again.
     MustRestart,
 }
 

@@ -43,6 +43,8 @@ pub struct Findings {
     pub log_corruption: String,
     /// Why the Raft log must be refilled.
     pub log_loss: Option<String>,
+    /// The `log_loss` that a refill has ended.
+    pub refill_reason: String,
     pub repair_failure: String,
     pub rebuilt_bytes: u64,
     pub alarm: String,
@@ -176,7 +178,8 @@ impl Health {
     /// the state.
     pub fn reset(&self) {
         self.update(|findings| {
-            *findings = Findings { log_loss: findings.log_loss.take(), ..Findings::default() }
+            let Findings { log_loss, refill_reason, .. } = std::mem::take(findings);
+            *findings = Findings { log_loss, refill_reason, ..Findings::default() }
         });
     }
 

@@ -19,7 +19,7 @@ KINDS = {
     "snapshot": ["snapshots/*/manifest", "snapshots/*/parts/*", "snapshots/digests"],
     "settings": ["ratoon.toml"],
     "notes": [
-        *["SEEDS", "EVENTS*", "LEVEL", "LOCK", "CLEAN", "RESERVE", "state/[0-9]*/*.log"],
+        *["SEEDS", "EVENTS*", "LINEAGE*", "LEVEL", "LOCK", "CLEAN", "RESERVE", "state/[0-9]*/*.log"],
         *[f"{database}/{name}" for database in ("raft", "state/[0-9]*") for name in ("OPTIONS-*", "IDENTITY", "LOCK", "LOG*")],
     ],
 }

@@ -347,6 +347,44 @@ def test_a_table_file_of_the_raft_log_is_corrupt(lab):
     ends(cluster, "log_corrupt")
 
 
+@proves("log_tail_dropped")
+def test_a_single_node_drops_a_torn_write(lab):
+    cluster = lab.cluster()
+    node = cluster.nodes[0]
+    node.kill()
+    with max((node.data / "raft").glob("*.log")).open("ab") as wal:
+        wal.write(b"\xaa" * 20)
+    node.start()
+    begins(cluster, "log_tail_dropped")
+    (node.data / "raft/TORN").unlink()
+    ends(cluster, "log_tail_dropped")
+
+
+@pytest.mark.slow
+@proves("node_copied", "log_refilled")
+def test_a_copy_of_a_voter_runs_beside_it_and_then_in_its_place(lab):
+    cluster = lab.cluster(3)
+    node, copy = cluster.nodes[2], cluster.new_node()
+    node.stop()
+    shutil.copytree(node.data, copy.data, dirs_exist_ok=True)
+    node.start()
+    cluster.put()
+    cluster.ok("cluster digest")
+    copy.launch()
+    copy.wait_for_exit()
+    begins(cluster, "node_copied")
+
+    node.stop()
+    shutil.rmtree(node.data)
+    copy.data.rename(node.data)
+    node.start()
+    begins(cluster, "log_refilled")
+    for voter in cluster.nodes[:3]:
+        voter.stop()
+        voter.start()
+    ends(cluster, "node_copied", "log_refilled")
+
+
 @pytest.mark.slow
 @proves("store_unreachable")
 def test_the_volume_with_the_packs_is_unmounted(lab):

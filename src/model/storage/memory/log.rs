@@ -76,6 +76,15 @@ impl MemoryLog {
 
     pub(super) fn with_fuse(start: LogStart, hard_state: HardState, fuse: Fuse) -> Self {
         let image = Image { bounds: LogBounds::empty(start, hard_state), entries: VecDeque::new() };
+        MemoryLog::of_image(image, fuse)
+    }
+
+    /// An independent log with what would survive a crash now.
+    pub(super) fn durable_copy(&self, fuse: Fuse) -> Self {
+        MemoryLog::of_image(self.lock().synced.clone(), fuse)
+    }
+
+    fn of_image(image: Image, fuse: Fuse) -> Self {
         let inner = Inner {
             synced: image.clone(),
             unsynced: Vec::new(),

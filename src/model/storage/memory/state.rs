@@ -72,6 +72,12 @@ impl MemoryState {
         MemoryState::default()
     }
 
+    /// An independent state with what would survive a crash now.
+    pub(super) fn durable_copy(&self, fuse: Fuse) -> Self {
+        let inner = Inner { persisted: self.lock().persisted.clone(), ..Inner::default() };
+        MemoryState { inner: Arc::new(Mutex::new(inner)), fuse }
+    }
+
     /// A durable state with the content of the checkpoint.
     pub fn from_checkpoint(checkpoint: &MemoryCheckpoint) -> Self {
         let inner = Inner { persisted: checkpoint.families.clone(), ..Inner::default() };

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::{Fuse, MemoryLog, MemoryState};
 use crate::kv::{Batch, KvError, StoreFault, View};
 use crate::log::{HardState, InstallPlan, LogStart};
-use crate::proto::internal::v1::{Corruption, RangePullRecord};
+use crate::proto::internal::v1::{Corruption, LineageRecord, RangePullRecord};
 use crate::storage::{Generations, RangeStaging, StagedState, StateStorage, Storage, StorageError};
 use crate::types::{FeatureLevel, Index};
 
@@ -35,6 +35,28 @@ impl MemoryStorage {
         self.directory.mark_lost("the log is corrupt")?;
         self.log = MemoryLog::with_fuse(start, start.hard_state(), self.fuse.clone());
         Ok(())
+    }
+
+    /// Copies what is durable now, like a snapshot of the disk. The copy has no unfinished pull or
+    /// repair.
+    pub fn copy(&self) -> MemoryStorage {
+        let fuse = Fuse::default();
+        let own = self.directory.lock();
+        let copy = |(generation, state): (&u64, &MemoryState)| {
+            (*generation, state.durable_copy(fuse.clone()))
+        };
+        let inner = Inner {
+            current: own.current,
+            plan: own.plan.clone(),
+            states: own.states.iter().map(copy).collect(),
+            corruption: own.corruption.clone(),
+            log_loss: own.log_loss.clone(),
+            lineage: own.lineage.clone(),
+            feature_level: own.feature_level,
+            ..Inner::default()
+        };
+        let directory = MemoryDirectory { inner: Arc::new(Mutex::new(inner)), fuse: fuse.clone() };
+        MemoryStorage { log: self.log.durable_copy(fuse.clone()), directory, fuse }
     }
 
     pub fn fuse(&self) -> &Fuse {
@@ -83,6 +105,7 @@ struct Inner {
     states: BTreeMap<u64, MemoryState>,
     corruption: Option<Corruption>,
     log_loss: Option<String>,
+    lineage: LineageRecord,
     rebuilding: Option<MemoryState>,
     feature_level: Option<FeatureLevel>,
     staged: Option<MemoryState>,
@@ -199,6 +222,23 @@ impl Generations for MemoryDirectory {
 
     fn end_log_loss(&self) -> Result<(), StorageError> {
         self.change(|inner| inner.log_loss = None)
+    }
+
+    /// Always false: a crash loses only whole writes of this log.
+    fn has_torn_tail(&self) -> bool {
+        false
+    }
+
+    fn forget_torn_tail(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn lineage(&self) -> Result<LineageRecord, StorageError> {
+        Ok(self.lock().lineage.clone())
+    }
+
+    fn save_lineage(&self, record: &LineageRecord) -> Result<(), StorageError> {
+        self.change(|inner| inner.lineage = record.clone())
     }
 
     /// Always `None`: a disk without files cannot lose one.
