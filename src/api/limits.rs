@@ -143,7 +143,7 @@ pub const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 /// After a restart of all nodes, the clock of the cluster may jump forward by less than this
 /// without a confirmation.
 pub const CLOCK_STEP_MS_MIN: u64 = 10 * 60 * 1000;
-/// A larger jump counts as confirmed after this much uptime, unless the clock was set back.
+/// A larger jump is reported for this much uptime, unless the clock was set back.
 pub const CLOCK_UNCONFIRMED_MS_MAX: u64 = 24 * 3600 * 1000;
 /// No clock jump counts as confirmed while a later jump is younger than this, because the later
 /// jump may still be corrected.

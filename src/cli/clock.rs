@@ -11,9 +11,9 @@ use ratoon_api::v1;
 pub enum Verb {
     /// Confirm that the clock is correct after a large forward jump.
     #[command(
-        after_help = "If the clock is wrong, do not confirm it: correct the clock of the machine. \
-                      `ratoon status` shows an unconfirmed jump. Until you confirm, for at most 24 \
-                      hours of uptime, the jump causes no expiry and no garbage collection."
+        after_help = "`ratoon status` reports a jump until you confirm it, for at most 24 hours of \
+                      uptime. Confirmed or not, a jump hides the records whose TTL it ends, and \
+                      deletes nothing."
     )]
     Confirm,
 }

@@ -228,7 +228,7 @@ impl Records for FakeNode {
         let records = request.keys.iter().filter_map(record).collect();
         let answered = request.keys.len() as u32;
         let index = store.version;
-        Ok(Response::new(v1::MultiGetResponse { records, answered, index }))
+        Ok(Response::new(v1::MultiGetResponse { records, answered, index, expired_unix_ms: 0 }))
     }
 
     async fn scan(

@@ -89,7 +89,16 @@ impl Client {
         let revision = revision.clone();
         let keys = keys.into_iter();
         let page = Vec::new().into_iter();
-        let read = MultiGet { client, collection, keys, revision, digests_only, tag: None, page };
+        let read = MultiGet {
+            client,
+            collection,
+            keys,
+            revision,
+            digests_only,
+            expired_unix_ms: 0,
+            tag: None,
+            page,
+        };
         stream::try_unfold(read, |mut read| async move {
             Ok(read.next().await?.map(|record| (record, read)))
         })
@@ -305,6 +314,8 @@ struct MultiGet {
     /// The revision to read. From the second page on, it is the index of the first page.
     revision: Revision,
     digests_only: bool,
+    /// Records that expire up to this time had expired when the first page was read.
+    expired_unix_ms: u64,
     /// The read's temporary tag; `None` while there has been only one page.
     tag: Option<ReadTag>,
     /// The rest of the current page.
@@ -337,7 +348,7 @@ impl MultiGet {
             revision: (&self.revision).into(),
             digests_only: self.digests_only,
         };
-        let answer = self.client.call(request).await?;
+        let mut answer = self.client.call(request).await?;
 
         let answered = answer.answered as usize;
         if !(1..=keys.len()).contains(&answered) {
@@ -361,6 +372,8 @@ impl MultiGet {
         self.client.consistency = self.client.consistency.not_before(answer.index);
         self.revision = shown;
         self.keys.by_ref().take(answered).for_each(drop);
+        answer.records.retain(|it| it.expires_unix_ms.is_none_or(|end| end > self.expired_unix_ms));
+        self.expired_unix_ms = self.expired_unix_ms.max(answer.expired_unix_ms);
         self.page = answer.records.into_iter();
         Ok(())
     }

@@ -219,7 +219,12 @@ impl Records for Node {
         let held = |key: &Bytes| node.records.iter().find(|record| record.key == *key).cloned();
         let records = request.keys[..answered].iter().filter_map(held).collect();
         let answered = answered as u32;
-        Ok(Response::new(v1::MultiGetResponse { records, answered, index: 40 }))
+        Ok(Response::new(v1::MultiGetResponse {
+            records,
+            answered,
+            index: 40,
+            expired_unix_ms: 1_000,
+        }))
     }
 
     async fn scan(
@@ -561,6 +566,22 @@ async fn a_read_of_many_keys_is_repeated_until_every_key_is_answered() {
     assert_eq!(found.iter().map(|record| record.key[0]).collect::<Vec<_>>(), [5, 2, 1]);
     let none = client.multi_get(&users(), [], &Revision::Now).try_collect::<Vec<_>>().await;
     assert!(none.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn later_pages_of_many_keys_omit_what_had_expired_at_the_first() {
+    let node = Node::default();
+    let record = |(key, end): (u8, u64)| v1::Record {
+        key: Bytes::from(vec![key]),
+        expires_unix_ms: Some(end),
+        ..Default::default()
+    };
+    node.0.lock().unwrap().records = [(3, 1_000), (4, 1_001)].map(record).into();
+    let client = client_of(&node).await;
+    let keys = [1, 2, 3, 4].map(|key| Bytes::from(vec![key]));
+    let found =
+        client.multi_get(&users(), keys, &Revision::Now).try_collect::<Vec<_>>().await.unwrap();
+    assert_eq!(found.iter().map(|record| record.key[0]).collect::<Vec<_>>(), [4]);
 }
 
 #[tokio::test]

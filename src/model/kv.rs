@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::types::RegisteredClient;
+use crate::types::{RegisteredClient, UnixTime};
 
 /// A column family of the state database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -90,6 +90,12 @@ pub trait View: Send + Sync {
     /// The client whose permissions limit the history that clones inherit; see
     /// `store/read/sources.rs`. `None` means that there is no limit.
     fn reader(&self) -> Option<&RegisteredClient> {
+        None
+    }
+
+    /// The time of day at which a client reads this view; see `store/read/hiding.rs`. `None`
+    /// means the time of its last entry.
+    fn time_of_day(&self) -> Option<UnixTime> {
         None
     }
 

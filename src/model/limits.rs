@@ -29,3 +29,6 @@ pub const EVENT_TEXT_BYTES_MAX: usize = 240;
 
 /// The starts that a node keeps in its lineage. Of earlier ones, it knows only where the last ended.
 pub const LINEAGE_STARTS_MAX: usize = 16;
+
+/// The corrections of the time of day that are kept. The steps before them no longer hide anything.
+pub const SET_BACKS_MAX: usize = 32;

@@ -56,6 +56,7 @@ impl ServerRuntime {
 
     /// Publishes the core's status if it or the applied index has changed, or if `always`.
     pub fn publish(&mut self, core: &Core, always: bool) {
+        self.shared.commit_clock.note_agreed(core.agreed_time());
         let has_applied = self.shared.published.borrow().applied_index != core.applied_index();
         if std::mem::take(&mut self.is_changed) || has_applied || always {
             self.shared.published.send_replace(Published::of(core));

@@ -49,6 +49,11 @@ impl Handle {
         self.shared.commit_clock.now(self.shared.clock.now())
     }
 
+    /// The time of day by which reads hide expired records.
+    pub fn time_of_day(&self) -> UnixTime {
+        self.shared.commit_clock.time_of_day(self.shared.clock.now())
+    }
+
     fn clocks(&self) -> (CommitTime, ratoon_model::types::Instant) {
         let now = self.shared.clock.now();
         (self.shared.commit_clock.now(now), now.instant)

@@ -328,8 +328,8 @@ fn own_keyring(register: &Register, identity: &Identity) -> Result<Arc<Keyring>,
 fn report_clock(state: &State, logger: &Logger) {
     let ahead = state.clock_unconfirmed();
     if !ahead.is_zero() {
-        slog::warn!(logger, "the clock went ahead earlier: nothing expires because of that for 24 \
-            hours. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
+        slog::warn!(logger, "the clock went ahead earlier: records expire by it, but nothing \
+            is deleted. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
             "by" => %ShownDuration(ahead));
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct StateClock {
     unconfirmed: Option<Duration>,
     /// See `Core::clock_ahead_ms`.
     machine_ahead_ms: i64,
+    /// See `Core::agreed_time`.
+    agreed: Option<Now>,
 }
 
 impl StateClock {
@@ -47,6 +49,7 @@ impl StateClock {
             started_after,
             unconfirmed: None,
             machine_ahead_ms: 0,
+            agreed: None,
         };
         clock.set(now, applied.monotonic);
         clock
@@ -109,7 +112,13 @@ impl StateClock {
     /// Compares this machine's clock with the time in a heartbeat of the leader.
     pub fn note_heartbeat(&mut self, now: Now, report: &PeerReport) {
         let ahead_of_leader_ms = ahead_ms(now.unix, report.sent_at);
-        self.machine_ahead_ms = ahead_of_leader_ms.saturating_add(report.clock_ahead_ms);
+        self.note_comparison(now, ahead_of_leader_ms.saturating_add(report.clock_ahead_ms));
+    }
+
+    fn note_comparison(&mut self, now: Now, machine_ahead_ms: i64) {
+        self.machine_ahead_ms = machine_ahead_ms;
+        let unix = now.unix.as_millis().saturating_sub_signed(machine_ahead_ms);
+        self.agreed = Some(Now { unix: UnixTime::from_millis(unix), ..now });
     }
 }
 
@@ -120,18 +129,28 @@ impl Core {
         if self.membership.is_led() { self.cx.clock.machine_ahead_ms } else { 0 }
     }
 
+    /// The time of day of most voters, and the instant at which this node last learned it.
+    pub fn agreed_time(&self) -> Option<Now> {
+        self.cx.clock.agreed
+    }
+
     /// Compares this machine's clock with those of the voters, while this node leads.
     pub(super) fn compare_clocks(&mut self) {
         let cx = &mut self.cx;
         if cx.leads()
             && let Some(agreed) = self.membership.time_of_day(cx, cx.clock.unix_time(cx.now))
         {
-            cx.clock.machine_ahead_ms = ahead_ms(cx.now.unix, agreed);
+            cx.clock.note_comparison(cx.now, ahead_ms(cx.now.unix, agreed));
         }
     }
 
     /// Keeps the wall-clock time of the state correct while this node leads.
     pub(super) fn keep_time(&mut self) {
+        // The first heartbeats and reads of a term must not rely on this machine's clock.
+        if self.cx.leadership.as_ref().is_some_and(|term| !term.has_time) {
+            self.compare_clocks();
+        }
+
         let cx = &mut self.cx;
         // Wait until `clock_set_at` is applied: before that, an earlier step may not be applied
         // here yet.
@@ -159,8 +178,8 @@ impl Core {
                 cx.now,
                 ClusterTime::from_millis(entry_time.as_millis().saturating_add_signed(by_ms)),
             );
-            // The last entry of the predecessor may have taken long to commit, and reads use the
-            // time of the newest entry.
+            // The last entry of the predecessor may have taken long to commit, and watches use
+            // the time of the newest entry.
             let is_due = !has_time || entry_time >= cx.clock.newest + TIME_STEP_MAX;
             if is_due { Some(cx.propose(&[])) } else { None }
         };

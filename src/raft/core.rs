@@ -599,8 +599,8 @@ impl Core {
     ) {
         let leads = self.cx.leads();
         if self.cx.clock.note_applied(self.cx.now, clock, leads) {
-            slog::warn!(self.cx.logger, "the clock went ahead: nothing expires because of that for 24 \
-                hours. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
+            slog::warn!(self.cx.logger, "the clock went ahead: records expire by it, but nothing is \
+                deleted. If the clock is right: `ratoon cluster clock confirm`. If not: correct it";
                 "by" => %ShownDuration(clock.1));
         }
         if let Some(nodes) = nodes {

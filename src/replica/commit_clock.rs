@@ -1,13 +1,15 @@
-//! Estimates the cluster's current commit time.
+//! Estimates the cluster's current commit time, and its time of day.
 
 use parking_lot::Mutex;
-use ratoon_model::types::{CommitTime, Instant, Now};
+use ratoon_model::types::{CommitTime, Instant, Now, UnixTime};
 use ratoon_raft::Input;
 
 /// Continues the clocks of the replicated state with this machine's monotonic clock. The wall-clock
 /// time of this machine plays no part, because it may be wrong.
 pub struct CommitClock {
     newest: Mutex<Reading>,
+    /// See `Core::agreed_time`.
+    agreed: Mutex<Option<Now>>,
 }
 
 #[derive(Clone, Copy)]
@@ -22,7 +24,7 @@ impl CommitClock {
     /// Starts the clock at `time`, the commit time of the last entry in the state.
     pub fn new(time: CommitTime, now: Now) -> Self {
         let reading = Reading { time, applied_at: now.instant };
-        CommitClock { newest: Mutex::new(reading) }
+        CommitClock { newest: Mutex::new(reading), agreed: Mutex::new(None) }
     }
 
     /// Updates the time from a report of the applier.
@@ -39,6 +41,21 @@ impl CommitClock {
         }
     }
 
+    pub fn note_agreed(&self, agreed: Option<Now>) {
+        *self.agreed.lock() = agreed;
+    }
+
+    /// The time of day by which reads hide expired records.
+    pub fn time_of_day(&self, now: Now) -> UnixTime {
+        let agreed = *self.agreed.lock();
+        match agreed {
+            Some(agreed) => agreed.unix + (now.instant - agreed.instant),
+            // The node has not heard of a leader since its start. Only the clock of its machine
+            // can tell how long it was off.
+            None => self.now(now).unix.max(now.unix),
+        }
+    }
+
     /// Estimates the commit time of an entry proposed now. The estimate is too early by the time
     /// that the last entry took, and after a restart by the time since the last entry.
     pub fn now(&self, now: Now) -> CommitTime {
@@ -52,7 +69,6 @@ mod tests {
     use std::time::Duration;
 
     use ratoon_model::types::ClusterTime;
-    use ratoon_model::types::UnixTime;
 
     use super::*;
 
@@ -69,6 +85,17 @@ mod tests {
             nodes: None,
             time,
             unconfirmed: Duration::ZERO,
+        }
+    }
+
+    #[test]
+    fn the_time_of_day_is_that_of_the_machine_only_until_the_voters_have_agreed() {
+        let clock = CommitClock::new(CommitTime::new(UnixTime::from_millis(100)), at(0, 0));
+        assert_eq!(clock.time_of_day(at(5, 9_000)).as_millis(), 9_000);
+        assert_eq!(clock.time_of_day(at(5, 0)).as_millis(), 105, "a flat battery");
+        clock.note_agreed(Some(at(10, 3_000)));
+        for machine_ms in [0, 9_000] {
+            assert_eq!(clock.time_of_day(at(15, machine_ms)).as_millis(), 3_005);
         }
     }
 

@@ -76,6 +76,8 @@ impl StateView {
             Revision::Time(ms) if self.quiet.contains(&UnixTime::from_millis(ms)) => {
                 Revision::Index(self.index)
             }
+            // The form of `Now` in a request for which a missing revision has another meaning.
+            Revision::Ago(0) => Revision::Now,
             Revision::Ago(ms) => match self.now.unix - Duration::from_millis(ms) {
                 // A stale view shows the newest state that it has.
                 time if time >= *self.quiet.start() => Revision::Index(self.index),

@@ -24,6 +24,7 @@
 //! | know from which index a version is visible | `visibility/` |
 //! | find the keys that a version has written | `change_log.rs` |
 //! | expire what has a TTL | `deadlines.rs` |
+//! | hide records by the time of day, and step it | `read/hiding.rs`, `clock.rs` |
 //! | see what a command can use, and how it is permitted | `transaction/` |
 //! | see where features take part | `transaction/hooks.rs` |
 //! | find the rows of all this | `tables.rs`, `table.rs`, `stored/`, `key/`, `catalog.rs` |
@@ -31,6 +32,7 @@
 pub mod apply;
 pub mod catalog;
 pub mod change_log;
+pub mod clock;
 pub mod cluster;
 pub mod collections;
 pub mod commands;

@@ -43,6 +43,7 @@ use crate::collections::next_step;
 use crate::commits::last_of_age;
 use crate::error::StateError;
 use crate::history::temporary_tags::yielding_tags;
+use crate::read::hiding;
 use crate::read::lookup::Lookup;
 use crate::read::merge_iterator::ScanBudget;
 use crate::read::range_deletions::RangeDeletion;
@@ -420,7 +421,7 @@ impl Planner {
             round.needed = round.needed.min(inspector.needed(&layer, horizon)?);
             round.has_expired |= layer.closed_at.is_none()
                 && layer.frozen.is_none()
-                && inspector.has_expired(&layer)?;
+                && inspector.has_expired(id, &layer)?;
             round.superseded += layer.stored.superseded;
             if let Some(step) = inspector.advance(id, &layer) {
                 self.advancing = Some((id, ADVANCES_PER_TURN));
@@ -466,11 +467,12 @@ struct Inspector<'a> {
 
 impl Inspector<'_> {
     /// Whether a record that is visible through a layer has expired, or may have.
-    fn has_expired(&mut self, layer: &Layer) -> Result<bool, StateError> {
+    fn has_expired(&mut self, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
         let now = self.now;
         if layer.stored.next_expiry.is_some_and(|expiry| expiry.has_passed(now)) {
             return Ok(true);
         }
+        let mut may_be_hidden = layer.stored.next_expiry.is_some_and(|it| it.may_have_passed(now));
         for below in &layer.below {
             let expiry = match self.expiries.entry(below.layer) {
                 Entry::Occupied(known) => *known.get(),
@@ -479,16 +481,25 @@ impl Inspector<'_> {
                     *unknown.insert(row.and_then(|row| row.stored.next_expiry))
                 }
             };
-            if below.shifted(expiry).is_some_and(|expiry| expiry.has_passed(now)) {
+            let expiry = below.shifted(expiry);
+            if expiry.is_some_and(|expiry| expiry.has_passed(now)) {
                 return Ok(true);
             }
             // A clone of an earlier revision may extend the life of a record beyond the history of
             // its source, whose `next_expiry` then no longer covers it.
-            if below.shift != RunningTime::default() {
-                let next = expiries::next_deadline(self.view, below, self.applied.time)?;
-                if next.is_some_and(|deadline| deadline.has_passed(now)) {
-                    return Ok(true);
-                }
+            may_be_hidden |= below.shift != RunningTime::default()
+                || expiry.is_some_and(|expiry| expiry.may_have_passed(now));
+        }
+        if !may_be_hidden {
+            return Ok(false);
+        }
+
+        // Only the expiry index can tell whether a watch waits for an event.
+        let layers = ReadView::of_layer(id, layer, self.applied.index, now).layers;
+        let set_backs = hiding::set_backs_of(self.view, &layers)?;
+        for layer in &layers {
+            if expiries::expires_between(self.view, layer, &set_backs, self.applied.time..now)? {
+                return Ok(true);
             }
         }
         Ok(false)
@@ -622,7 +633,7 @@ impl Inspector<'_> {
         let mut purge = Purge { layer: id.0, from, to: Bytes::new(), to_above: 0 };
 
         let layers = below.to_vec();
-        let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers };
+        let below = ReadView { index: Index::MAX, time: BEFORE_EXPIRY, layers, hiding: None };
         let mut lookup = Lookup::new(self.view);
 
         let mut rows = 0;

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use ratoon_model::kv::Family;
-use ratoon_model::proto::internal::v1::{Incarnation, LogRow};
+use ratoon_model::proto::internal::v1::{Incarnation, LogRow, SetBacks, SourceClock};
 use ratoon_model::types::{
     ClusterTime, CollectionId, CollectionName, Index, LayerId, Name, NodeId, Risk, Scope,
 };
@@ -33,6 +33,7 @@ pub const ALL: &[&dyn AnyTable] = &[
     &LAYERS, &RANGES, &RETENTIONS, &TAGS, &LOG, &DEADLINES, &DUE,
     &WATERMARKS, &WINDOWS, &PUBLICATIONS, &ARRIVALS,
     &STORED_EXPIRIES, &COLLECTED_EXPIRIES, &TRIMMED_EXPIRIES, &EXPIRY_CURSORS, &TIME_SET_BACKS,
+    &SET_BACKS, &SOURCE_CLOCKS,
 ];
 
 // ---- The cluster. A takeover rewrites the first four.
@@ -132,6 +133,10 @@ pub const EXPIRY_CURSORS: Table<LayerId, Encoded> = Table::of_rows(0xa4, Kept);
 /// The index of the last watermark that returned expired records in a layer, or of a page that leads
 /// up to such a watermark.
 pub const TIME_SET_BACKS: Table<LayerId, AtIndex> = Table::of_rows(0xa5, Kept);
+/// The corrections of this cluster's time of day. Read it with `clock::set_backs`.
+pub const SET_BACKS: Table<(), SetBacks> = Table::of_messages(0x76, Kept);
+/// For the layers that were copied from another cluster, and may show records with a TTL.
+pub const SOURCE_CLOCKS: Table<LayerId, SourceClock> = Table::of_messages(0x77, Kept);
 
 /// The versions of all records of a layer.
 pub fn records(layer: LayerId) -> KeyRange {

@@ -2,6 +2,7 @@
 //! commands.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -107,6 +108,13 @@ impl Replica {
         let store = MemoryState::from_checkpoint(&self.store.checkpoint().unwrap());
         store.write(&self.batch).unwrap();
         store.latest()
+    }
+
+    /// The view of a client that reads this long after the last entry.
+    pub fn view_after(&self, ms: u64) -> Arc<dyn View> {
+        let time_of_day = self.state.time().unix + Duration::from_millis(ms);
+        let client = Arc::new(RegisteredClient::first([0; 32]));
+        read::view_at(client, Arc::new(self.view()), time_of_day)
     }
 
     /// An independent replica with the same state.

@@ -31,6 +31,8 @@ pub struct Model {
     /// `None` until the cluster is founded.
     pub yielding: Option<Yielding>,
     reference: Reference,
+    /// Whether the model must ask for the feature level before the next entry.
+    may_have_new_level: bool,
     /// The model's response to each entry; None: it does not model the command.
     answers: Vec<Option<Answer>>,
     /// Requests that were acknowledged to a caller, with their responses, by index.
@@ -43,6 +45,7 @@ impl Default for Model {
             is_limited_to_clients: false,
             yielding: None,
             reference: Reference::new(EPOCH_MS),
+            may_have_new_level: true,
             answers: Vec::new(),
             acknowledged: BTreeMap::new(),
         }
@@ -63,6 +66,12 @@ impl Model {
 
     fn apply(&mut self, earlier: &[Committed], entry: &Committed) -> Result<Option<Answer>> {
         ensure!(entry.index == self.reference.index() + 1, "the model lacks the previous entry");
+        if std::mem::take(&mut self.may_have_new_level)
+            && let Some(yielding) = &mut self.yielding
+        {
+            self.reference.level = yielding.level_after(earlier)?;
+        }
+
         let (Payload::Command(bytes) | Payload::ConfChange { context: bytes, .. }) = &entry.payload
         else {
             self.reference.skip(0);
@@ -84,6 +93,7 @@ impl Model {
                 return Ok(Some((entry.index, Err(Failure::from(error).code))));
             }
         };
+        self.may_have_new_level = matches!(request.command, Command::RaiseFeatureLevel(_));
         let is_of_others = |command: &Command| match command {
             Command::CreateCollection(create) => collection_in(&create.collection) != collection(),
             Command::Batch(_) => !changes(command, &collection()),

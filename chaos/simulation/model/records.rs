@@ -8,7 +8,7 @@ use ratoon_model::types::{Action, Code, Condition, CopyBelow, Index, Purge, Writ
 use serde_json::Value as Json;
 
 use super::commands::expiry;
-use super::reference::{Era, Pass, Prediction, Reference, Shown, Value, Version};
+use super::reference::{Era, Pass, Prediction, ReadView, Reference, Shown, Value, Version};
 
 type Result = std::result::Result<Prediction, Code>;
 
@@ -31,7 +31,9 @@ impl Reference {
         let mut made = Vec::new();
         for write in &batch.writes {
             let collection_id = collection_ids[&write.collection];
-            let held = self.now(collection_id).get(&write.key);
+            let shown = self.now(collection_id);
+            let stored = ReadView { steps: None, ..shown }.get(&write.key);
+            let held = if self.only_hides() { shown.get(&write.key) } else { stored.clone() };
             let is_met = match write.condition {
                 Condition::Always => true,
                 Condition::Absent => held.is_none(),
@@ -48,7 +50,9 @@ impl Reference {
                 sums.push(sum(held.as_ref(), by)?);
             }
             let era = self.collections[&collection_id].era();
-            made.push((collection_id, &write.key, self.make(era, &write.action, held)?));
+            // A deleted record must not return with the clock.
+            let old = if write.action == Action::Delete { stored } else { held };
+            made.push((collection_id, &write.key, self.make(era, &write.action, old)?));
         }
         let index = self.index();
         for (collection_id, key, value) in made {

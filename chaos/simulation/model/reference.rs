@@ -12,8 +12,8 @@ use ratoon_core::store::DEFAULT_NAMESPACE;
 use ratoon_model::limits::{HISTORY_MS_DEFAULT, HISTORY_MS_MAX, VALUE_BYTES_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CollectionName, EncodedResponse, Index, Name, Purged, Record, RegisteredClient, Revision,
-    SettingsChange, TokenId,
+    Code, CollectionName, EncodedResponse, FeatureLevel, Index, NEWEST_LEVEL, Name, Purged, Record,
+    RegisteredClient, Revision, SettingsChange, TokenId,
 };
 use serde_json::Value as Json;
 
@@ -195,6 +195,7 @@ pub struct Reference {
     pub times: Vec<Time>,
     /// Steps of the time of day.
     pub steps: Steps,
+    pub level: FeatureLevel,
     /// Earlier commit times are no longer known.
     pub times_from: u64,
     /// The lowest GC horizon that a deletion of commit times has found.
@@ -228,6 +229,8 @@ pub struct ReadView<'a> {
     pub shift: Running,
     /// Commit time of the read: records that expired by then are invisible.
     pub clock: Time,
+    /// The steps of the time of day that hide further records. None: all stored ones are visible.
+    pub steps: Option<&'a Steps>,
 }
 
 impl Collection {
@@ -315,7 +318,11 @@ impl ReadView<'_> {
         let value = version.value.as_ref()?;
         let expires_unix_ms = match value.expires {
             None => None,
-            Some(expires) => Some(self.clock.end_of(sum(expires, self.shift))?),
+            Some(expires) => {
+                let end = sum(expires, self.shift);
+                let skipped = self.steps.map_or(0, |steps| steps.skipped(end, self.clock));
+                Some(self.clock.plus([skipped, 0]).end_of(end)?)
+            }
         };
         let record = Record {
             key: Bytes::copy_from_slice(key),
@@ -360,6 +367,7 @@ impl Reference {
         Reference {
             times: vec![Time::new(founded_ms); 2],
             steps: Steps::default(),
+            level: NEWEST_LEVEL,
             times_from: founded_ms,
             times_floor_ms: 0,
             namespaces: BTreeMap::from([(default.expect("the constant is a name"), 1)]),
@@ -439,7 +447,15 @@ impl Reference {
     /// The current content of a collection.
     pub fn now(&self, collection_id: u64) -> ReadView<'_> {
         let era = self.collections[&collection_id].era();
-        ReadView { collection_id, era, index: self.index(), shift: [0; 2], clock: self.clock() }
+        let steps = Some(&self.steps);
+        ReadView {
+            collection_id,
+            era,
+            index: self.index(),
+            shift: [0; 2],
+            clock: self.clock(),
+            steps,
+        }
     }
 
     /// What a read of a collection sees at an index. If the collection is a clone and did not exist
@@ -455,6 +471,7 @@ impl Reference {
         }
         let mut collection_id = collection_id;
         let mut shift = [0; 2];
+        let steps = Some(&self.steps);
         loop {
             let collection = &self.collections[&collection_id];
             let (created, created_at) = collection.created;
@@ -470,7 +487,7 @@ impl Reference {
                     (false, Some(_), false) => Err(Code::BelowGcHorizon),
                     (false, Some(_), true) => {
                         let clock = self.clock_of(index).plus(shift);
-                        Ok(ReadView { collection_id, era, index, shift, clock })
+                        Ok(ReadView { collection_id, era, index, shift, clock, steps })
                     }
                 };
             }
@@ -486,7 +503,7 @@ impl Reference {
             }
             if index >= taken {
                 let clock = created_at.plus(shift);
-                return Ok(ReadView { collection_id, era, index, shift, clock });
+                return Ok(ReadView { collection_id, era, index, shift, clock, steps });
             }
             if !self.may_read_source(source) {
                 return Err(Code::BelowGcHorizon);

@@ -1,12 +1,14 @@
 //! The clocks of the replicated state, in the reference model.
 
-use ratoon_model::limits::{CLOCK_SETTLED_MS_MIN, CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
-use ratoon_model::types::Index;
+use ratoon_model::limits::{
+    CLOCK_SETTLED_MS_MIN, CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX, SET_BACKS_MAX,
+};
+use ratoon_model::types::{Capability, Index};
 
 use super::reference::Reference;
 
 /// A time or a duration, as [monotonic clock, assumed clock]. The monotonic clock includes only
-/// confirmed steps.
+/// short restarts, and the steps that level 4 has confirmed.
 pub type Running = [u64; 2];
 
 pub fn sum(one: Running, other: Running) -> Running {
@@ -50,6 +52,28 @@ pub struct Steps {
     behind: u64,
     /// Steps ahead without a confirmation, and since when; at most two.
     unconfirmed: Vec<(u64, u64)>,
+    /// The position from which steps hide records: how far the assumed clock was ahead there.
+    known_from: i64,
+    /// The position of each correction since, and the time that it has cancelled.
+    set_backs: Vec<(i64, u64)>,
+}
+
+fn position([monotonic, assumed]: Running) -> i64 {
+    assumed.cast_signed() - monotonic.cast_signed()
+}
+
+impl Steps {
+    /// The time that was skipped from the write of a deadline until `now`, and not cancelled.
+    pub fn skipped(&self, end: Running, now: Time) -> u64 {
+        self.skipped_from(position(end).max(self.known_from), now)
+    }
+
+    fn skipped_from(&self, from: i64, now: Time) -> u64 {
+        let to = position(now.running);
+        let later = self.set_backs.iter().filter(|(at, _)| (from..to).contains(at));
+        let cancelled: u64 = later.map(|(_, by)| by).sum();
+        (to - from - cancelled.cast_signed()).max(0).cast_unsigned()
+    }
 }
 
 impl Reference {
@@ -67,9 +91,22 @@ impl Reference {
         }
     }
 
+    /// Whether a forward step only hides records. At level 4, its confirmation deletes them.
+    pub(super) fn only_hides(&self) -> bool {
+        Capability::ExpiryByTimeOfDay.is_in(self.level)
+    }
+
     fn set_clock(&mut self, now: Time) {
         let last = self.times.len() - 1;
         self.times[last] = now;
+    }
+
+    /// At level 4, only the unconfirmed steps hide records.
+    fn forget_other_steps(&mut self) {
+        if !self.only_hides() {
+            let unconfirmed: u64 = self.steps.unconfirmed.iter().map(|(by, _)| by).sum();
+            self.steps.known_from = position(self.clock().running) - unconfirmed.cast_signed();
+        }
     }
 
     /// Advances the monotonic clock by `by`. This does not shorten the wait of the unconfirmed
@@ -83,7 +120,9 @@ impl Reference {
 
     fn confirm_steps(&mut self, count: usize) -> u64 {
         let confirmed: Vec<_> = self.steps.unconfirmed.drain(..count).collect();
-        confirmed.iter().for_each(|(by, _)| self.take(*by));
+        if !self.only_hides() {
+            confirmed.iter().for_each(|(by, _)| self.take(*by));
+        }
         confirmed.iter().map(|(by, _)| by).sum()
     }
 
@@ -104,7 +143,12 @@ impl Reference {
         let size = by_ms.unsigned_abs();
         if by_ms < 0 {
             self.set_clock(now);
+            let behind = self.steps.behind;
             self.go_back(size);
+            if self.only_hides() {
+                self.steps.behind = behind + size - self.cancel_skipped(size);
+            }
+            self.forget_other_steps();
             return 0;
         }
         let passed = size.saturating_sub(self.steps.behind);
@@ -121,8 +165,25 @@ impl Reference {
         0
     }
 
+    /// Records a correction, unless the step is too large for one. Returns the cancelled time.
+    fn cancel_skipped(&mut self, size: u64) -> u64 {
+        let mut now = self.clock();
+        let steps = &mut self.steps;
+        let skipped = steps.skipped_from(steps.known_from, now);
+        if skipped == 0 || size > skipped + CLOCK_STEP_MS_MIN {
+            return 0;
+        }
+        steps.set_backs.push((position(now.running), size.min(skipped) + 1));
+        if steps.set_backs.len() > SET_BACKS_MAX {
+            steps.known_from = steps.set_backs.remove(0).0 + 1;
+        }
+        now.running[1] += 1;
+        self.set_clock(now);
+        size.min(skipped)
+    }
+
     fn go_back(&mut self, size: u64) {
-        let Steps { behind, unconfirmed } = &mut self.steps;
+        let Steps { behind, unconfirmed, .. } = &mut self.steps;
         let ahead: u64 = unconfirmed.iter().map(|(by, _)| by).sum();
         if size > ahead + CLOCK_STEP_MS_MIN {
             *behind += size;

@@ -103,7 +103,7 @@ conditions! {
         "if the clock is right: `ratoon cluster clock confirm`, or wait a day; if not: correct it";
     /// The clock jumped forward by more than a week.
     ClockJumped = "clock_jumped", Warning, after 0 s,
-        "if the clock is right: `ratoon cluster clock confirm`; if not: correct it within a day, before data expires";
+        "if the clock is right: `ratoon cluster clock confirm`; if not: correct it, and the records that have expired early return";
     /// A certificate for HTTP or S3 is in the last fifth of its lifetime, and expires within 14 days.
     CertificateExpiring = "certificate_expiring", Warning, after 0 s,
         "renew it; the node loads the new files without a restart";

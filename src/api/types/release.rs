@@ -32,6 +32,8 @@ pub enum Capability {
     GrantsEndWithNamespace,
     /// A version records that an increment wrote it.
     MarkedIncrements,
+    /// A step of the time of day hides records from writes as from reads, and never deletes anything.
+    ExpiryByTimeOfDay,
     /// Every entry writes the row of the counters, even if they are unchanged. Only for tests.
     CountersInEveryEntry,
 }
@@ -44,6 +46,7 @@ impl Capability {
             Capability::TokenParents => 5,
             Capability::GrantsEndWithNamespace => 5,
             Capability::MarkedIncrements => 5,
+            Capability::ExpiryByTimeOfDay => 5,
             Capability::CountersInEveryEntry => TEST_LEVEL,
         };
         level >= since

@@ -31,7 +31,7 @@ use ratoon_model::proto::internal::v1::{
 use ratoon_model::proto::v1::{Scrub, ScrubRequest, ScrubStatus};
 use ratoon_model::row_range::after;
 use ratoon_model::types::{
-    ClusterTime, Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand,
+    ClusterTime, Code, Command, Failure, Index, NodeId, REPAIR_COMPLETED, ScrubCommand, UnixTime,
 };
 use ratoon_raft::Condition;
 use ratoon_store::read;
@@ -190,7 +190,7 @@ impl Scrubber {
         let members = read::conf_state(&*view)?;
         let Some((scrub, position)) = most_urgent(&row.running) else {
             self.packs = None;
-            let is_due = self.is_cycle_due(row);
+            let is_due = self.is_cycle_due(&*view, row)?;
             return Ok(is_due.then(|| ScrubCommand::Start(ScrubRequest::default())));
         };
         let nodes = [members.voters, members.learners].concat().into_iter().map(NodeId).collect();
@@ -198,18 +198,27 @@ impl Scrubber {
         Ok(Some(ScrubCommand::Advance(progress)))
     }
 
-    fn is_cycle_due(&self, row: ScrubRow) -> bool {
+    fn is_cycle_due(&self, view: &dyn View, row: ScrubRow) -> Result<bool, Failure> {
         if row.status.as_ref().is_some_and(may_alarm_be_over) {
-            return true;
+            return Ok(true);
         }
         let last_cycle = row.status.and_then(|status| status.last_cycle);
-        let was_conclusive =
-            last_cycle.is_none_or(|cycle| cycle.is_conclusive() && cycle.unread_packs == 0);
+        let was_conclusive = last_cycle
+            .as_ref()
+            .is_none_or(|cycle| cycle.is_conclusive() && cycle.unread_packs == 0);
         let has_unchecked_snapshots = !row.uncompared.is_empty();
         let divisor = if was_conclusive && !has_unchecked_snapshots { 1 } else { REPEAT_DIVISOR };
         let every = Duration::from_millis(milliseconds(self.host.options().scrub.every) / divisor);
-        let is_enabled = !every.is_zero();
-        is_enabled && self.host.now().monotonic >= ClusterTime::from_millis(row.cycle_ms) + every
+
+        // Disks also rot while they are off, and only the time of day counts that.
+        let now = self.host.now();
+        let ended_at = match last_cycle {
+            Some(cycle) => UnixTime::from_millis(cycle.finished_unix_ms),
+            None => read::created_at(view)?,
+        };
+        let by_day = (now.unix - ended_at).saturating_sub(read::clock_unconfirmed(view)?);
+        let by_running = now.monotonic - ClusterTime::from_millis(row.cycle_ms);
+        Ok(!every.is_zero() && by_running.max(by_day) >= every)
     }
 
     /// Opens new views on all nodes, and continues a scrub with them.

@@ -16,6 +16,7 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::ANONYMOUS_REQUEST_TIMEOUT;
 use ratoon_model::types::{Code, Failure, Name, RegisteredClient, SessionSequence};
 use ratoon_net::Validity;
+use ratoon_node::Handle;
 use ratoon_node::meters::trace;
 use tokio::time::{Instant, timeout_at};
 
@@ -283,10 +284,10 @@ impl Admission {
 }
 
 impl Caller {
-    /// Restricts a view to what this client may read. Every read of records for the client must use
-    /// a restricted view.
-    pub fn restrict(&self, view: Arc<dyn View>) -> Arc<dyn View> {
-        read::view_for(self.client.clone(), view)
+    /// Restricts a view to what this client may read, and to the records that have not expired by
+    /// now. Every read of records for the client must use a restricted view.
+    pub fn restrict(&self, view: Arc<dyn View>, handle: &Handle) -> Arc<dyn View> {
+        read::view_at(self.client.clone(), view, handle.time_of_day())
     }
 
     pub fn user(&self, namespace: Name) -> User {

@@ -109,7 +109,7 @@ impl Bucket {
 
     /// Returns a view of the state, for reads that may select an earlier revision.
     pub fn view(&self) -> Result<Arc<dyn View>, Failure> {
-        Ok(self.client.restrict(self.handle.state()?))
+        Ok(self.client.restrict(self.handle.state()?, &self.handle))
     }
 
     pub fn require_existing(&self) -> Outcome<()> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ratoon_core::store::read::ROW_COST_BYTES;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::limits::SCAN_PAGE_READ_BYTES_MAX;
-use ratoon_model::types::RegisteredClient;
+use ratoon_model::types::{RegisteredClient, UnixTime};
 
 pub(super) struct RangeMeter<'a> {
     view: &'a dyn View,
@@ -55,6 +55,10 @@ impl<'a> RangeMeter<'a> {
 impl View for RangeMeter<'_> {
     fn reader(&self) -> Option<&RegisteredClient> {
         self.view.reader()
+    }
+
+    fn time_of_day(&self) -> Option<UnixTime> {
+        self.view.time_of_day()
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {

@@ -117,7 +117,8 @@ impl Reads {
     ) -> Result<(Option<Record>, Index), Failure> {
         self.wait_for(consistency).await?;
         // After any failure, the read on the blocking pool finds the record or the real reason.
-        let cached = self.handle.cached_view(consistency).map(|view| restricted(view, &client));
+        let cached =
+            self.handle.cached_view(consistency).map(|view| self.restricted(view, &client));
         let cached = cached.and_then(|view| Ok((reading(&view)?, view.index)));
         if let Ok((record, index)) = cached
             && client.budget.try_reserve_read(record.as_ref().map_or(0, Record::encoded_len))
@@ -152,15 +153,15 @@ impl Reads {
         client.budget.reserve_read().await;
         let view = self.handle.current_view(consistency)?;
         self.handle.confirm_client(client)?;
-        Ok(restricted(view, client))
+        Ok(self.restricted(view, client))
+    }
+
+    fn restricted(&self, mut state: StateView, client: &Caller) -> StateView {
+        state.view = client.restrict(state.view, &self.handle);
+        state
     }
 }
 
 fn shut_down() -> Failure {
     Failure::new(Code::ShuttingDown, "the node is shutting down")
-}
-
-fn restricted(mut state: StateView, client: &Caller) -> StateView {
-    state.view = client.restrict(state.view);
-    state
 }

@@ -158,12 +158,13 @@ impl Records for Services {
         let revision = revision_from(request.revision)?;
         let reading = move |state: &StateView, _: &RegisteredClient| {
             let revision = state.resolve_in(&name, revision);
-            read::multi_get(state.view.as_ref(), &name, &keys, &revision, digests_only)
-                .map_err(Failure::from)
+            let page = read::multi_get(&*state.view, &name, &keys, &revision, digests_only)?;
+            Ok((page, read::hidden_until(&*state.view, &name, &revision)?))
         };
-        let ((records, answered), index) = self.reads.read(client, consistency, reading).await?;
+        let (((records, answered), hidden_until), index) =
+            self.reads.read(client, consistency, reading).await?;
         let answered = u32::try_from(answered).expect("a request has a bounded number of keys");
-        Ok(MultiGetResponse { records, answered, index })
+        Ok(MultiGetResponse { records, answered, index, expired_unix_ms: hidden_until.as_millis() })
     }
 
     async fn scan(

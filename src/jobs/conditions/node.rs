@@ -348,7 +348,7 @@ impl Node<'_> {
             };
             let step = seconds(Duration::from_millis(clock_unconfirmed_ms / 60_000 * 60_000));
             let message = format!(
-                "the clock is {step} ahead of the time that the cluster has run; nothing expires because of it yet"
+                "the clock is {step} ahead of the time that the cluster has run; records expire by it, but nothing is deleted"
             );
             self.found.push(Finding::new(code, "", message));
         }

@@ -74,7 +74,7 @@ fn the_collector_deletes_the_rows_of_a_dropped_collection() {
 }
 
 #[test]
-fn an_idle_cluster_hides_a_record_within_4_s_of_its_deadline() {
+fn an_idle_cluster_commits_a_time_within_4_s_of_a_deadline() {
     let cluster = Cluster::of(1).with_jobs();
     let mut lags_ms = Vec::new();
     for ttl_ms in (100..5_000).step_by(300) {

@@ -16,11 +16,11 @@ ratoon_snapshot_proto::clock_reading! {
 }
 
 /// The commit time of an entry by the clocks of the replicated state. They differ only after a
-/// machine's clock was wrong, or while a step (jump) of the wall-clock time is not confirmed: see
+/// step (jump) of the wall-clock time, which an outage of all nodes or a wrong clock causes: see
 /// `model/clock.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Encode, BorrowDecode)]
 pub struct CommitTime {
-    /// Running time, and confirmed forward steps. Never decreases.
+    /// Running time, and short restarts of all nodes. Never decreases.
     pub monotonic: ClusterTime,
     /// Running time, and all forward steps. Never decreases.
     pub assumed: ClusterTime,
@@ -45,6 +45,11 @@ impl CommitTime {
             assumed: self.assumed + Duration::from_millis(by.assumed_ms()),
             unix: self.unix + Duration::from_millis(by.assumed_ms()),
         }
+    }
+
+    /// How far the assumed clock is ahead of the monotonic clock.
+    pub fn ahead_ms(self) -> i64 {
+        self.deadline(Duration::ZERO).assumed_ahead_ms
     }
 
     /// The time since an earlier commit.
@@ -117,6 +122,11 @@ impl RunningTime {
     /// Whether both clocks have reached this time. Once that is true, it stays true.
     pub fn has_passed(self, now: CommitTime) -> bool {
         self.ms <= now.monotonic.as_millis() && self.assumed_ms() <= now.assumed.as_millis()
+    }
+
+    /// Whether it has passed if every forward step was right.
+    pub fn may_have_passed(self, now: CommitTime) -> bool {
+        self.assumed_ms() <= now.assumed.as_millis()
     }
 
     /// The wall-clock time at which it passes, for display.

@@ -186,7 +186,7 @@ fn consensus(sources: &Sources) -> Vec<Metric> {
         (
             "ratoon_clock_unconfirmed_seconds",
             "How far the clock of the cluster jumped ahead without a confirmation. Nothing \
-             expires because of this time.",
+             is deleted because of this time.",
             status.clock_unconfirmed_ms / 1000,
         ),
     ]

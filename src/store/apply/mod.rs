@@ -30,7 +30,7 @@ use super::transaction::overlay::Overlay;
 use super::transaction::plan::{Effect, Plan};
 use super::transaction::state::State;
 use super::transaction::{Transaction, permissions, work};
-use super::{protection, read, stored, write};
+use super::{clock, protection, read, stored, write};
 use crate::transaction::hooks;
 
 /// What the client gets for its command.
@@ -151,7 +151,7 @@ fn apply_command(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Reply, Reque
 fn open(tx: &mut Transaction<'_>, entry: &Bytes) -> Result<Option<PlannedRequest>, RequestError> {
     let (proposed_at, request) =
         decode_entry(entry.clone()).map_err(|error| undecodable(tx, error))?;
-    tx.state.applied.pass_time(proposed_at);
+    clock::pass_time(tx, proposed_at)?;
     if request.is_empty() {
         return Ok(None);
     }

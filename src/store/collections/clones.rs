@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use ratoon_model::limits::{CLONE_DEPTH_MAX, CLONES_PER_COMMAND_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    CloneCollection, Code, CollectionId, CollectionName, Dependants, Failure, Index, Name,
-    Permission, RegisteredClient, Revision, Scope, SettingsChange,
+    Capability, CloneCollection, Code, CollectionId, CollectionName, CommitTime, Dependants,
+    Failure, Index, Name, Permission, RegisteredClient, Revision, Scope, SettingsChange,
 };
 
 use super::disposal::dispose_of;
@@ -25,6 +25,7 @@ use crate::error::{RequestError, StateError};
 use crate::expiries::ahead;
 use crate::history::retention::{current_read_view, retain, revision_index};
 use crate::key::RetainedBy;
+use crate::read::hiding;
 use crate::read::read_view::{ReadView, read_view_at, resolve, revision_collected};
 use crate::stored::{
     CollectionEntry, Commit, Counts, Layer, LayerRef, Origin, Settings, SourceNamespace,
@@ -63,7 +64,7 @@ pub fn clone_collection(
     require_capacity(tx, 1)?;
     let collection_id = tx.collection(&clone.source)?.collection_id;
     let read_view = match &clone.revision {
-        Revision::Now => current_read_view(tx, collection_id)?,
+        Revision::Now => present_read_view(tx, collection_id)?,
         revision => resolve(tx, &clone.source, &tx.earlier(revision)?)?.1,
     };
     let source = source(tx, collection_id, clone.source.clone(), read_view)?;
@@ -142,13 +143,34 @@ fn sources(
         }
 
         let read_view = if index == tx.index() {
-            current_read_view(tx, id)?
+            present_read_view(tx, id)?
         } else {
             read_view_at(tx, &name, id, index)?
         };
         sources.push(source(tx, id, name, read_view)?);
     }
     Ok(sources)
+}
+
+/// A collection as of this entry. The time of a frozen layer stands still, and a clone with that
+/// time would show the records that have expired since.
+fn present_read_view(tx: &Transaction<'_>, id: CollectionId) -> Result<ReadView, StateError> {
+    let mut read_view = current_read_view(tx, id)?;
+    if read_view.index < tx.index() && tx.state.has(Capability::ExpiryByTimeOfDay) {
+        let present = read_view.time.shifted(hiding::lead_at(tx, &read_view, tx.time())?);
+
+        // The clone prolongs records by how far its source is behind. A step of either cluster's
+        // time of day puts only one clock behind, and must prolong nothing.
+        let now = tx.time();
+        let behind = (now.monotonic - present.monotonic).min(now.assumed - present.assumed);
+        let time = CommitTime {
+            monotonic: now.monotonic - behind,
+            assumed: now.assumed - behind,
+            ..present
+        };
+        read_view.time = time.not_before(read_view.time);
+    }
+    Ok(read_view)
 }
 
 /// The name of a collection at an index, if it was in the namespace.

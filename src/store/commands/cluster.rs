@@ -164,7 +164,7 @@ pub fn step_clock(step: internal::StepClock) -> Planned<v1::ConfirmClockResponse
     Ok(Rules::admin().audit(audit).call(move |tx| {
         // Before the first collection, there is nothing that could expire.
         let is_confirmed = step.is_confirmed || tx.state.counters.next_layer == 1;
-        let confirmed_ms = tx.state.applied.step(step.by_ms, is_confirmed);
+        let confirmed_ms = crate::clock::step(tx, step.by_ms, is_confirmed)?;
         Ok(v1::ConfirmClockResponse { confirmed_ms, index: tx.index() })
     }))
 }

@@ -9,10 +9,13 @@
 //! time of this cluster, and is refused until that time has reached those deadlines.
 
 use ratoon_model::kv::Family;
-use ratoon_model::types::{Code, CollectionName, CommitTime, Failure, LayerId};
+use ratoon_model::proto::internal::v1::SetBacks;
+use ratoon_model::types::{Capability, Code, CollectionName, CommitTime, Failure, LayerId};
 
 use super::{ExpiryKey, ExpiryTable, PLANNED_SERIES_MAX};
+use crate::clock;
 use crate::error::{RequestError, StateError};
+use crate::read::hiding;
 use crate::read::read_view::ReadView;
 use crate::stored::Layer;
 use crate::table::KeyRange;
@@ -34,7 +37,13 @@ pub fn require_no_revival(
     name: &CollectionName,
     source: &ReadView,
 ) -> Result<(), RequestError> {
-    if expired_ahead(tx, tx.time(), source, &[], 1)?.is_empty() {
+    let mut revived = expired_ahead(tx, tx.time(), source, &[], 1)?;
+    if !revived.is_empty() && tx.state.has(Capability::ExpiryByTimeOfDay) {
+        // After an outage of this cluster, the clone hides them by the time of day.
+        let set_backs = hiding::with_sources(tx, clock::set_backs(tx)?, &source.layers)?;
+        revived = rows_between(tx, (tx.time(), &set_backs), source, &[], 1)?;
+    }
+    if revived.is_empty() {
         return Ok(());
     }
     let ahead_ms = source.time.since(tx.time()).ms;
@@ -56,6 +65,17 @@ pub fn expired_ahead(
     from: &[u8],
     count_max: usize,
 ) -> Result<Vec<ExpiryKey>, StateError> {
+    rows_between(tx, (now, &SetBacks::UNKNOWN), watermark, from, count_max)
+}
+
+/// Like `expired_ahead`, without the rows that steps of the time of day hide at `now`.
+fn rows_between(
+    tx: &Transaction<'_>,
+    (now, set_backs): (CommitTime, &SetBacks),
+    watermark: &ReadView,
+    from: &[u8],
+    count_max: usize,
+) -> Result<Vec<ExpiryKey>, StateError> {
     let is_ahead = now.not_before(watermark.time) != now;
     let mut rows = Vec::new();
     if !is_ahead {
@@ -67,6 +87,7 @@ pub fn expired_ahead(
     let view = &tx.rows;
     for part in parts {
         for series in ExpiryTable::Stored.series(view, part.layer, PLANNED_SERIES_MAX)? {
+            let now = set_backs.time_for(series.deadline(part.shift), now);
             let start = series.bound_at(now, part.shift).encode().max(from.to_vec());
             let end = series.bound_at(watermark.time, part.shift).encode();
             if start >= end {

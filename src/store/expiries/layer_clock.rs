@@ -7,11 +7,13 @@
 use std::ops::RangeInclusive;
 
 use ratoon_model::kv::View;
-use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
+use ratoon_model::proto::internal::v1::SetBacks;
+use ratoon_model::types::{Capability, CommitTime, Index, LayerId, RunningTime};
 
 use crate::commits::{first_index_past, known_time_of, oldest_timed_index};
 use crate::error::StateError;
 use crate::read::read_view::{BEFORE_EXPIRY, ReadView};
+use crate::read::{self, hiding};
 use crate::stored::{Commit, Layer};
 use crate::tables::WATERMARKS;
 use crate::visibility::watermark_at;
@@ -95,19 +97,26 @@ impl LayerClock<'_> {
                 }
             })
         };
-        let (mut low, mut high) = indexes.into_inner();
-        if low > high || !has_passed(high)? {
-            return Ok(None);
+        first_that(indexes, has_passed)
+    }
+
+    /// The first of these indexes whose time is known to meet a condition, which all later ones meet, too.
+    pub fn first_where(
+        &self,
+        indexes: RangeInclusive<Index>,
+        is_met: impl Fn(CommitTime) -> bool,
+    ) -> Result<Option<Index>, StateError> {
+        first_that(indexes, |index| Ok(self.time_at(index)?.is_some_and(&is_met)))
+    }
+
+    /// The set-backs by which a watch derives its events. Level 4 does not record them, so a watch
+    /// could not report the records that return, and ignores all steps.
+    pub fn set_backs(&self) -> Result<SetBacks, StateError> {
+        if !Capability::ExpiryByTimeOfDay.is_in(read::feature_level(self.view)?) {
+            return Ok(SetBacks::UNKNOWN);
         }
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if has_passed(middle)? {
-                high = middle;
-            } else {
-                low = middle + 1;
-            }
-        }
-        Ok(Some(low))
+        let layers = ReadView::of_layer(self.id, self.layer, Index::MAX, BEFORE_EXPIRY).layers;
+        hiding::set_backs_of(self.view, &layers)
     }
 
     /// Whether the watermark that applied at this index may be gone, because watermarks below the
@@ -116,4 +125,24 @@ impl LayerClock<'_> {
         let first_watermark = self.layer.changes.first_watermark;
         index < first_watermark && first_watermark <= self.layer.gc_horizon.index
     }
+}
+
+/// A binary search for the first index from which on a condition holds.
+fn first_that(
+    indexes: RangeInclusive<Index>,
+    holds: impl Fn(Index) -> Result<bool, StateError>,
+) -> Result<Option<Index>, StateError> {
+    let (mut low, mut high) = indexes.into_inner();
+    if low > high || !holds(high)? {
+        return Ok(None);
+    }
+    while low < high {
+        let middle = low + (high - low) / 2;
+        if holds(middle)? {
+            high = middle;
+        } else {
+            low = middle + 1;
+        }
+    }
+    Ok(Some(low))
 }

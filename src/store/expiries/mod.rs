@@ -22,8 +22,11 @@ mod layer_clock;
 pub mod set_back;
 pub(crate) mod upkeep;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
+use ratoon_model::proto::internal::v1::SetBacks;
 use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
 
 use super::error::StateError;
@@ -175,18 +178,21 @@ pub fn trimmed_to(view: &dyn View, layer: LayerId) -> Result<Index, StateError> 
     Ok(TRIMMED_EXPIRIES.get(view, &layer)?.map_or(0, |row| row.index))
 }
 
-/// A time that has passed as soon as one more version of a layer has expired than at `time`.
-pub fn next_deadline(
+/// Whether clients see a version of a layer expire between two times.
+pub fn expires_between(
     view: &dyn View,
     layer: &LayerRef,
-    time: CommitTime,
-) -> Result<Option<RunningTime>, StateError> {
-    let mut deadlines = Vec::new();
+    set_backs: &SetBacks,
+    times: Range<CommitTime>,
+) -> Result<bool, StateError> {
     for series in ExpiryTable::Stored.series(view, layer.layer, PLANNED_SERIES_MAX)? {
-        let next = series.bound_at(time, layer.shift).seek(view)?;
-        deadlines.extend(next.map(|row| row.deadline(layer.shift)));
+        let time_for = |time| set_backs.time_for(series.deadline(layer.shift), time);
+        let next = series.bound_at(time_for(times.start), layer.shift).seek(view)?;
+        if next.is_some_and(|row| row.deadline(layer.shift).has_passed(time_for(times.end))) {
+            return Ok(true);
+        }
     }
-    Ok(deadlines.into_iter().reduce(RunningTime::earliest))
+    Ok(false)
 }
 
 fn first_in(view: &dyn View, range: &KeyRange) -> Result<Option<ExpiryKey>, StateError> {

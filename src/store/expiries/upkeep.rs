@@ -8,7 +8,7 @@ use super::{ExpiryKey, ExpiryTable, set_back_at, trimmed_to};
 use crate::change_log::change_bytes;
 use crate::error::StateError;
 use crate::stored::{AtIndex, Layer, Record};
-use crate::tables::{COLLECTED_EXPIRIES, TIME_SET_BACKS, TRIMMED_EXPIRIES};
+use crate::tables::{COLLECTED_EXPIRIES, SOURCE_CLOCKS, TIME_SET_BACKS, TRIMMED_EXPIRIES};
 use crate::transaction::Transaction;
 
 /// The lowest index up to which `trim_expiries` would delete a row.
@@ -97,6 +97,9 @@ pub fn remove_expiry_index(
     }
     if set_back_at(tx, id)? > 0 {
         TIME_SET_BACKS.delete(tx, &id);
+    }
+    if SOURCE_CLOCKS.get(tx, &id)?.is_some() {
+        SOURCE_CLOCKS.delete(tx, &id);
     }
     Ok(())
 }

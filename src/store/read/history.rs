@@ -17,8 +17,8 @@ use bytes::Bytes;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::{HISTORY_PAGE_VERSIONS_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, HistoryOptions, HistoryPage, Index,
-    KeyVersion, Record, Revision, UnixTime, validate_key,
+    Code, CollectionId, CollectionName, Failure, HistoryOptions, HistoryPage, Index, KeyVersion,
+    Record, Revision, RunningTime, UnixTime, validate_key,
 };
 
 use super::page_cursor::{PageCursor, invalid};
@@ -114,7 +114,7 @@ pub fn history(
         options,
         below,
         lowest: sources::lowest_version(view, collection_id, oldest_layers, &options.key)?,
-        time: read_view.time,
+        shown: read_view.clone().shown_after(view, RunningTime::default())?,
         oldest_timed: oldest_timed_index(view)?,
         range_deleted_at: None,
         bytes: 0,
@@ -194,8 +194,8 @@ struct HistoryReader<'a> {
     /// The lowest version to return. Older versions belong to a source that the client may not
     /// read.
     lowest: Index,
-    /// Commit time of the read.
-    time: CommitTime,
+    /// Tells when records expire.
+    shown: ReadView,
     /// The first index whose commit time is known.
     oldest_timed: Index,
     /// A range deletion that is returned if the next older change is a value.
@@ -451,7 +451,7 @@ impl HistoryReader<'_> {
             content_type: content_type.to_owned(),
             expires_unix_ms: layer
                 .shifted(expires)
-                .map(|deadline| deadline.unix_at(self.time).as_millis()),
+                .map(|deadline| self.shown.expires_at(deadline).as_millis()),
         })
     }
 }

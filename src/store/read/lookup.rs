@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use ratoon_model::kv::{Cursor, View};
 use ratoon_model::limits::RANGE_CACHE_BYTES_MAX;
-use ratoon_model::types::{CommitTime, Index, LayerId, Record, RunningTime};
+use ratoon_model::types::{Index, LayerId, Record, RunningTime, UnixTime};
 
 use super::merge_iterator::VisibleRecord;
 use super::range_deletions::RangeDeletionMap;
@@ -64,9 +64,9 @@ impl Value {
         self.bytes.len() + self.content_type.len()
     }
 
-    pub fn into_record(self, key: Bytes, now: CommitTime) -> Record {
+    pub fn into_record(self, key: Bytes, expires_at: impl Fn(RunningTime) -> UnixTime) -> Record {
         let Value { published, expires, content_type, bytes: value, .. } = self;
-        let expires_unix_ms = expires.map(|deadline| deadline.unix_at(now).as_millis());
+        let expires_unix_ms = expires.map(|deadline| expires_at(deadline).as_millis());
         Record { key, value, version: published.index, content_type, expires_unix_ms }
     }
 }
@@ -213,7 +213,7 @@ impl<'a> Lookup<'a> {
             let nearer = read_view.layers[..depth].iter().map(|nearer| nearer.layer);
             let published = self.publications.of_row(nearer, layer.layer, version, stamp)?;
             let expires = layer.shifted(expires);
-            let is_expired = expires.is_some_and(|deadline| deadline.has_passed(read_view.time));
+            let is_expired = expires.is_some_and(|deadline| read_view.has_expired(deadline));
             let taken = take(content_type, value);
             return Ok(Some(Found {
                 version,

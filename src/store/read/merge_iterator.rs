@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ratoon_api::files::{FILE_TYPE, File};
 use ratoon_model::kv::{Cursor, Family, VERSION_BYTES, View};
 use ratoon_model::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
-use ratoon_model::types::{CommitTime, Index, LayerId, RunningTime};
+use ratoon_model::types::{Index, LayerId, RunningTime};
 
 use super::range_deletions::RangeDeletionMap;
 use super::read_view::ReadView;
@@ -135,7 +135,8 @@ pub enum Next<'a> {
 pub struct MergeIterator<'a> {
     layers: Vec<LayerIterator<'a>>,
     publications: Publications<'a>,
-    time: CommitTime,
+    /// Decides what has expired.
+    read_view: ReadView,
     backward: bool,
     /// The layer of the record that was returned last.
     current: Option<usize>,
@@ -165,7 +166,7 @@ impl<'a> MergeIterator<'a> {
         Ok(MergeIterator {
             layers: layers.collect::<Result<_, StateError>>()?,
             publications: Publications::new(view),
-            time: read_view.time,
+            read_view: read_view.clone(),
             backward,
             current: None,
             spent: ScanBudget::default(),
@@ -252,7 +253,7 @@ impl<'a> MergeIterator<'a> {
             return Ok(false);
         };
         let expires = layer.layer.shifted(expires);
-        if expires.is_some_and(|deadline| deadline.has_passed(self.time)) {
+        if expires.is_some_and(|deadline| self.read_view.has_expired(deadline)) {
             return Ok(false);
         }
         if self.layers[..=depth].iter().all(|layer| layer.deletions.is_empty()) {

@@ -5,6 +5,7 @@
 pub mod contacts;
 pub mod describe;
 mod freshness;
+pub mod hiding;
 mod history;
 pub mod log;
 pub mod lookup;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub use freshness::is_fresh_by_contact;
-use lookup::Lookup;
+use lookup::{Found, Lookup};
 use merge_iterator::VisibleRecord;
 use ratoon_model::codec::keys::decode_keyring;
 use ratoon_model::kv::{Family, View};
@@ -54,7 +55,7 @@ pub use merge_iterator::ScanBudget;
 pub use modified::{modified_at, published_at};
 pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
-pub use sources::view_for;
+pub use sources::{view_at, view_for};
 
 pub fn applied(view: &dyn View) -> Result<Index, StateError> {
     Ok(APPLIED.read(view)?.index)
@@ -184,27 +185,40 @@ pub fn get(
     revision: &Revision,
 ) -> Result<Option<Record>, RequestError> {
     let (_, read_view) = resolve(view, collection, revision)?;
-    get_in(&mut Lookup::new(view), &read_view, key, Bytes::copy_from_slice)
+    let mut lookup = Lookup::new(view);
+    let Some(found) = find_in(&mut lookup, &read_view, key, Bytes::copy_from_slice)? else {
+        return Ok(None);
+    };
+    // Only a record with a TTL pays for the rows of the clocks.
+    let read_view =
+        if found.expires.is_some() { read_view.shown_for(view, revision)? } else { read_view };
+    Ok(shown_record(found, key, &read_view))
 }
 
 /// Looks up one key in a read view. `take` converts the stored value to the value of the returned
 /// record.
-fn get_in(
+fn find_in(
     lookup: &mut Lookup<'_>,
     read_view: &ReadView,
     key: &[u8],
     take: impl Fn(&[u8]) -> Bytes,
-) -> Result<Option<Record>, RequestError> {
+) -> Result<Option<Found<(String, Bytes)>>, RequestError> {
     validate_key(key)?;
-    let found = lookup
-        .find(read_view, key, |content_type, value| (content_type.to_owned(), take(value)))?;
-    Ok(found.filter(|found| !found.is_expired).map(|found| Record {
+    Ok(lookup.find(read_view, key, |content_type, value| (content_type.to_owned(), take(value)))?)
+}
+
+/// The record of a key, unless it has expired.
+fn shown_record(found: Found<(String, Bytes)>, key: &[u8], read_view: &ReadView) -> Option<Record> {
+    if found.expires.is_some_and(|deadline| read_view.has_expired(deadline)) {
+        return None;
+    }
+    Some(Record {
         key: Bytes::copy_from_slice(key),
         value: found.taken.1,
         version: found.published.index,
         content_type: found.taken.0,
-        expires_unix_ms: found.expires.map(|deadline| deadline.unix_at(read_view.time).as_millis()),
-    }))
+        expires_unix_ms: found.expires.map(|deadline| read_view.expires_at(deadline).as_millis()),
+    })
 }
 
 /// The records of several keys at a revision, up to the size of a page, without absent keys. With
@@ -217,7 +231,7 @@ pub fn multi_get(
     revision: &Revision,
     digests_only: bool,
 ) -> Result<(Vec<Record>, usize), RequestError> {
-    let (_, read_view) = resolve(view, collection, revision)?;
+    let read_view = resolve(view, collection, revision)?.1.shown_for(view, revision)?;
 
     let mut lookup = Lookup::new(view);
     let mut records = Vec::new();
@@ -236,7 +250,9 @@ pub fn multi_get(
         if read_bytes.get() > SCAN_PAGE_READ_BYTES_MAX {
             return Ok((records, position));
         }
-        if let Some(record) = get_in(&mut lookup, &read_view, key, take)? {
+        if let Some(found) = find_in(&mut lookup, &read_view, key, take)?
+            && let Some(record) = shown_record(found, key, &read_view)
+        {
             bytes += record.key.len() + record.value.len() + record.content_type.len();
             if bytes > SCAN_PAGE_BYTES_MAX && !records.is_empty() {
                 return Ok((records, position));
@@ -247,12 +263,24 @@ pub fn multi_get(
     Ok((records, keys.len()))
 }
 
-fn record_of(visible: VisibleRecord<'_>, time: CommitTime, without_value: bool) -> Record {
+/// The time of day up to which a read hides more records than one at its index; 0 if it hides no
+/// more.
+pub fn hidden_until(
+    view: &dyn View,
+    collection: &CollectionName,
+    revision: &Revision,
+) -> Result<UnixTime, RequestError> {
+    let read_view = resolve(view, collection, revision)?.1.shown_for(view, revision)?;
+    let read_at = read_view.time.shifted(read_view.lead());
+    Ok(if read_at == read_view.time { UnixTime::ZERO } else { read_at.unix })
+}
+
+fn record_of(visible: VisibleRecord<'_>, read_view: &ReadView, without_value: bool) -> Record {
     Record {
         key: visible.key,
         value: if without_value { Bytes::new() } else { Bytes::copy_from_slice(visible.value) },
         version: visible.published.index,
         content_type: visible.content_type.to_owned(),
-        expires_unix_ms: visible.expires.map(|deadline| deadline.unix_at(time).as_millis()),
+        expires_unix_ms: visible.expires.map(|deadline| read_view.expires_at(deadline).as_millis()),
     }
 }

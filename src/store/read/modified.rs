@@ -54,7 +54,7 @@ fn stamped_at<'a>(
         ..*layer
     };
     let layers = layers.map(up_to_record).collect();
-    let read_view = ReadView { index: record.version, time: BEFORE_EXPIRY, layers };
+    let read_view = ReadView { index: record.version, time: BEFORE_EXPIRY, layers, hiding: None };
     let found = Lookup::new(view).find(&read_view, &record.key, |_, _| ())?;
     Ok(found.map(|found| found.published.unix_time))
 }

@@ -4,9 +4,13 @@
 
 use bytes::{Buf, Bytes};
 use ratoon_model::limits::KEY_BYTES_MAX;
-use ratoon_model::types::{Code, CollectionId, Failure};
+use ratoon_model::types::{Code, CollectionId, Failure, RunningTime};
 
 const FORMAT: u8 = 1;
+/// The format of a scan's cursor that has a lead before the cursor of `FORMAT`.
+const FORMAT_WITH_LEAD: u8 = 2;
+/// No lead is longer, and sums of such times cannot overflow.
+const LEAD_MS_MAX: u64 = 1 << 53;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageCursor {
@@ -47,6 +51,26 @@ impl PageCursor {
             return Err(invalid("is malformed"));
         }
         Ok(PageCursor { collection_id: CollectionId(collection_id), position, key })
+    }
+}
+
+/// Adds how much later than the commit of its index a scan has begun; see `read/hiding.rs`.
+pub(super) fn with_lead(lead: RunningTime, cursor: &[u8]) -> Bytes {
+    let [ms, assumed_ms] = [lead.ms, lead.assumed_ms()].map(u64::to_be_bytes);
+    [&[FORMAT_WITH_LEAD][..], &ms, &assumed_ms, cursor].concat().into()
+}
+
+/// The inverse of `with_lead`. Any other cursor has a lead of 0.
+pub(super) fn split_lead(bytes: &Bytes) -> Result<(RunningTime, Bytes), Failure> {
+    if bytes.first() != Some(&FORMAT_WITH_LEAD) {
+        return Ok((RunningTime::default(), bytes.clone()));
+    }
+    let mut cursor = bytes.slice(1..);
+    match (cursor.try_get_u64(), cursor.try_get_u64()) {
+        (Ok(ms @ ..=LEAD_MS_MAX), Ok(assumed_ms @ ..=LEAD_MS_MAX)) => {
+            Ok((RunningTime::new(ms, assumed_ms), cursor))
+        }
+        _ => Err(invalid("is malformed")),
     }
 }
 

@@ -7,6 +7,8 @@
 //! This is certain from the GC horizon of the collection's layer on. Below the horizon, only an
 //! index that a retention reference keeps is readable.
 
+use std::sync::Arc;
+
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::LayerAt;
 use ratoon_model::types::{
@@ -15,6 +17,7 @@ use ratoon_model::types::{
 };
 
 use super::freshness::require_fresh;
+use super::hiding::Hiding;
 use super::sources;
 use crate::catalog::{self, below_gc_horizon, descriptor_at, oldest_descriptor};
 use crate::commits::{index_at, oldest_commit, time_of};
@@ -36,6 +39,8 @@ pub struct ReadView {
     pub time: CommitTime,
     /// The layers to read, nearest first.
     pub layers: Vec<LayerRef>,
+    /// Set in the view of a client, which hides further records.
+    pub hiding: Option<Arc<Hiding>>,
 }
 
 impl ReadView {
@@ -45,7 +50,7 @@ impl ReadView {
         let staged =
             layer.staging.map(|staging| staging.version).filter(|version| *version <= index);
         let own = own_layer(id, layer.stored.ranges > 0, index, staged);
-        ReadView { index, time, layers: [&[own][..], &layer.below].concat() }
+        ReadView { index, time, layers: [&[own][..], &layer.below].concat(), hiding: None }
     }
 
     /// What readers of a layer saw at an index that is readable.
@@ -74,7 +79,7 @@ impl ReadView {
 
     /// A view of only the layers below a layer.
     pub fn below_layer(layer: &Layer, index: Index, time: CommitTime) -> ReadView {
-        ReadView { index, time, layers: layer.below.clone() }
+        ReadView { index, time, layers: layer.below.clone(), hiding: None }
     }
 
     /// The same view with all times, including its clock, moved forward.
@@ -116,7 +121,7 @@ pub fn resolve(
             let Applied { index, time, .. } = APPLIED.read(view)?;
             let Commit { index, time } = watermark.unwrap_or(Commit { index, time });
             let layers = [&[own_layer(layer, ranges, index, staged)][..], &below].concat();
-            return Ok((collection_id, ReadView { index, time, layers }));
+            return Ok((collection_id, ReadView { index, time, layers, hiding: None }));
         }
         Revision::SourceIndex(_) | Revision::Within(_) => {
             require_fresh(view, name, revision)?;

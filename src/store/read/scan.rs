@@ -1,18 +1,20 @@
 //! Scans of a collection, page by page.
 //!
-//! All pages are read at the index of the first one.
+//! All pages are read at the index and the time of the first one.
 
 use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::limits::{
     SCAN_PAGE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX, SCAN_PAGE_RECORDS_MAX, SCAN_PAGE_ROWS_MAX,
 };
-use ratoon_model::types::{CollectionName, CommitTime, ScanOptions, ScanPage, ScanShow};
+use ratoon_model::types::{
+    Capability, CollectionName, RunningTime, ScanOptions, ScanPage, ScanShow,
+};
 
 use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
-use super::page_cursor::{PageCursor, invalid};
-use super::read_view::{read_view_at, resolve};
-use super::record_of;
+use super::page_cursor::{PageCursor, invalid, split_lead, with_lead};
+use super::read_view::{ReadView, read_view_at, resolve};
+use super::{feature_level, record_of};
 use crate::catalog;
 use crate::error::{RequestError, StateError};
 
@@ -31,10 +33,12 @@ pub fn scan(
     };
 
     let (collection_id, read_view) = if options.cursor.is_empty() {
-        resolve(view, collection, &options.revision)?
+        let (collection_id, read_view) = resolve(view, collection, &options.revision)?;
+        (collection_id, read_view.shown_for(view, &options.revision)?)
     } else {
         let collection_id = catalog::collection(view, collection)?.collection_id;
-        let cursor = PageCursor::decode(&options.cursor, collection_id)?;
+        let (lead, cursor) = split_lead(&options.cursor)?;
+        let cursor = PageCursor::decode(&cursor, collection_id)?;
         if cursor.key.is_empty() {
             return Err(invalid("is malformed").into());
         }
@@ -47,14 +51,21 @@ pub fn scan(
         } else {
             keys.start = cursor.key;
         }
-        (collection_id, read_view_at(view, collection, collection_id, cursor.position)?)
+        let read_view = read_view_at(view, collection, collection_id, cursor.position)?;
+        (collection_id, read_view.shown_after(view, lead)?)
     };
 
     let budget = ScanBudget { rows: SCAN_PAGE_ROWS_MAX, bytes: SCAN_PAGE_READ_BYTES_MAX };
     let mut records = MergeIterator::new(view, &read_view, &keys, options.reverse, budget)?;
     let mut page = ScanPage { index: read_view.index, ..ScanPage::default() };
-    if let Some(key) = fill(&mut records, read_view.time, options, &mut page)? {
+    if let Some(key) = fill(&mut records, &read_view, options, &mut page)? {
         page.cursor = PageCursor { collection_id, position: read_view.index, key }.encode();
+        // The next page may come from any node, and one of 0.5 knows no lead.
+        if read_view.lead() != RunningTime::default()
+            && Capability::ExpiryByTimeOfDay.is_in(feature_level(view)?)
+        {
+            page.cursor = with_lead(read_view.lead(), &page.cursor);
+        }
     }
     Ok(page)
 }
@@ -67,7 +78,7 @@ fn successor(key: &Bytes) -> Bytes {
 /// Reads one page; returns the first key of the next one.
 fn fill(
     records: &mut MergeIterator<'_>,
-    time: CommitTime,
+    read_view: &ReadView,
     options: &ScanOptions,
     page: &mut ScanPage,
 ) -> Result<Option<Bytes>, StateError> {
@@ -92,7 +103,7 @@ fn fill(
             continue;
         }
 
-        let record = record_of(visible, time, options.show == ScanShow::Keys);
+        let record = record_of(visible, read_view, options.show == ScanShow::Keys);
         let size = record.key.len() + record.value.len() + record.content_type.len();
         let is_full = page.records.len() >= records_max || bytes + size > SCAN_PAGE_BYTES_MAX;
         if is_full && !page.records.is_empty() {

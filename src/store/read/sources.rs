@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, Failure, Index, Permission, RegisteredClient,
+    Code, CollectionId, CollectionName, Failure, Index, Permission, RegisteredClient, UnixTime,
 };
 
 use super::lookup::Lookup;
@@ -23,11 +23,21 @@ use crate::{catalog, namesakes};
 struct ClientView {
     view: Arc<dyn View>,
     client: Arc<RegisteredClient>,
+    time_of_day: Option<UnixTime>,
 }
 
 /// The view for the reads of a client.
 pub fn view_for(client: Arc<RegisteredClient>, view: Arc<dyn View>) -> Arc<dyn View> {
-    Arc::new(ClientView { view, client })
+    Arc::new(ClientView { view, client, time_of_day: None })
+}
+
+/// Like `view_for`, for reads of records, which must not have expired by the time of day.
+pub fn view_at(
+    client: Arc<RegisteredClient>,
+    view: Arc<dyn View>,
+    time_of_day: UnixTime,
+) -> Arc<dyn View> {
+    Arc::new(ClientView { view, client, time_of_day: Some(time_of_day) })
 }
 
 /// Whether the view's client may read the source of a clone. A history moves with its collection,
@@ -67,7 +77,8 @@ pub(super) fn lowest_version(
             let up_to_clone =
                 |layer: &LayerRef| LayerRef { max_version: layer.max_version.min(index), ..*layer };
             let layers = layers.iter().map(up_to_clone).collect();
-            let first_content = ReadView { index, time: descriptor.created.time, layers };
+            let first_content =
+                ReadView { index, time: descriptor.created.time, layers, hiding: None };
             let found = Lookup::new(view).find(&first_content, key, |_, _| ())?;
             return Ok(found.filter(|it| !it.is_expired).map_or(index + 1, |it| it.version));
         }
@@ -80,6 +91,10 @@ pub(super) fn lowest_version(
 impl View for ClientView {
     fn reader(&self) -> Option<&RegisteredClient> {
         Some(&self.client)
+    }
+
+    fn time_of_day(&self) -> Option<UnixTime> {
+        self.time_of_day
     }
 
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {

@@ -1,18 +1,24 @@
-//! Wrong clocks: nothing expires or is collected too early, nothing lasts for days too long, and
+//! Wrong clocks: nothing is collected too early, no record is read too late, and
 //! times of the past stay readable.
 
 use std::time::Duration;
 
 use proptest::prelude::*;
-use ratoon_model::limits::{CLOCK_STEP_MS_MIN, CLOCK_UNCONFIRMED_MS_MAX};
+use ratoon_model::limits::CLOCK_UNCONFIRMED_MS_MAX;
+use ratoon_model::proto::internal::v1::RaiseFeatureLevel;
 use ratoon_model::proto::v1;
+use ratoon_model::types::{FIRST_LEVEL, NEWEST_LEVEL};
+use ratoon_store::read;
+use ratoon_store::read::lookup::Lookup;
+use ratoon_store::read::read_view::resolve;
+use ratoon_store::tables::SET_BACKS;
 use ratoon_testkit::*;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// A replica whose clocks are moved.
-trait Clocks {
+pub trait Clocks {
     fn step_clock(&mut self, by_ms: i64, is_confirmed: bool) -> u64;
 
     /// A lone node was off, or its clock is wrong.
@@ -25,6 +31,9 @@ trait Clocks {
     fn unix_ms(&self) -> u64;
 
     fn has(&self, key: &str) -> bool;
+
+    /// Whether a record is safe from garbage collection, even if it is hidden.
+    fn keeps(&self, key: &str) -> bool;
 }
 
 impl Clocks for Replica {
@@ -56,6 +65,19 @@ impl Clocks for Replica {
     fn has(&self, key: &str) -> bool {
         self.value_at(key, Revision::Now).unwrap().is_some()
     }
+
+    fn keeps(&self, key: &str) -> bool {
+        let view = self.view();
+        let (_, read_view) = resolve(&view, &collection("c"), &Revision::Now).unwrap();
+        Lookup::new(&view).value(&read_view, key.as_bytes()).unwrap().is_some()
+    }
+}
+
+pub fn at_level_4() -> Replica {
+    let mut replica = Replica::new();
+    replica.state.counters.feature_level = FIRST_LEVEL;
+    replica.run(Command::create_collection(collection("c"))).unwrap();
+    replica
 }
 
 /// A record that expires at a time of day.
@@ -89,63 +111,125 @@ fn a_clock_that_is_ahead_for_30_seconds_loses_nothing() {
 }
 
 #[test]
-fn a_lone_node_off_overnight() {
-    let mut replica = Replica::with_collection();
-    replica.run(expiring("c", "lock", 30_000)).unwrap();
-    replica.run(expiring("c", "day", DAY_MS)).unwrap();
-    replica.pass(10_000);
-    replica.go_ahead(14 * HOUR_MS);
-    assert!(replica.has("lock"), "it had 20 seconds left");
-    // Locks work at once: they expire by the running time.
-    replica.run(expiring("c", "new", 30_000)).unwrap();
-    replica.run(expiring_at("at", replica.unix_ms() + 5_000)).unwrap();
-    replica.pass(20_000);
-    assert!(!replica.has("lock") && replica.has("new") && !replica.has("at"));
-    replica.pass(10_000);
-    assert!(!replica.has("new"));
-    replica.run(expiring("c", "half a day", 12 * HOUR_MS)).unwrap();
-    replica.pass(11 * HOUR_MS);
-    assert!(replica.has("day"), "the night does not count yet");
-    assert_eq!(replica.step_clock(0, true), 14 * HOUR_MS);
-    assert!(!replica.has("day") && replica.has("half a day"), "it is newer than the night");
-    replica.pass(HOUR_MS);
-    assert!(!replica.has("half a day"));
+fn a_clock_that_is_ahead_for_weeks_loses_nothing_even_if_it_is_confirmed() {
+    let mut replica = Replica::with_history(30 * DAY_MS);
+    replica.run(expiring("c", "month", 30 * DAY_MS)).unwrap();
+    let old = replica.put("k", "one");
+    replica.put("k", "two");
+    replica.run(expiring_tag("c", "t", Revision::Now, 30 * DAY_MS)).unwrap();
+
+    replica.go_ahead(400 * DAY_MS);
+    replica.pass(2 * DAY_MS);
+    assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO, "the report lasts for a day");
+    replica.go_ahead(400 * DAY_MS);
+    assert_eq!(replica.step_clock(0, true), 400 * DAY_MS);
+    replica.pass(18 * DAY_MS);
+    replica.collect(replica.layer_of("c"));
+    assert!(!replica.has("month"));
+
+    // The correction may come in parts.
+    replica.go_back(500 * DAY_MS);
+    assert!(!replica.has("month"));
+    replica.go_back(300 * DAY_MS);
+    assert!(replica.has("month"));
+    assert_eq!(replica.value_at("k", Revision::Index(old)), Ok(Some("one".into())));
+    assert_eq!(replica.value_at("k", Revision::Tag(name("t"))), Ok(Some("two".into())));
+    replica.pass(10 * DAY_MS);
+    assert!(!replica.has("month"));
 }
 
 #[test]
-fn a_step_counts_as_confirmed_after_a_day() {
+fn a_lone_node_off_overnight() {
+    for mut replica in [Replica::with_collection(), at_level_4()] {
+        replica.run(expiring("c", "code", 30_000)).unwrap();
+        replica.run(expiring("c", "day", DAY_MS)).unwrap();
+        let expiry_of_day = |replica: &Replica| {
+            let record = read::get(&replica.view(), &collection("c"), b"day", &Revision::Now);
+            record.unwrap().unwrap().expires_unix_ms.unwrap()
+        };
+        let announced = expiry_of_day(&replica);
+        replica.pass(10_000);
+        let evening = replica.state.applied();
+
+        replica.go_ahead(14 * HOUR_MS);
+        assert!(!replica.has("code") && replica.keeps("code"));
+        assert!(replica.value_at("code", Revision::Index(evening)).unwrap().is_some());
+        // The step itself takes a millisecond.
+        assert_eq!(expiry_of_day(&replica), announced - 1);
+
+        replica.run(expiring("c", "new", 30_000)).unwrap();
+        replica.run(expiring_at("at", replica.unix_ms() + 5_000)).unwrap();
+        replica.pass(20_000);
+        assert!(!replica.keeps("code") && replica.has("new") && !replica.has("at"));
+        replica.run(expiring("c", "half a day", 12 * HOUR_MS)).unwrap();
+        replica.pass(9 * HOUR_MS);
+        assert!(replica.has("day"));
+        replica.pass(HOUR_MS);
+        assert!(!replica.has("day"));
+
+        assert_eq!(replica.step_clock(0, true), 14 * HOUR_MS);
+        assert!(!replica.has("day") && replica.has("half a day"), "it is newer than the night");
+        replica.pass(2 * HOUR_MS);
+        assert!(!replica.has("half a day"));
+    }
+}
+
+#[test]
+fn a_night_still_counts_after_the_correction_of_a_clock_that_was_ahead_in_the_morning() {
     let mut replica = Replica::with_collection();
+    replica.run(expiring("c", "over", 11 * HOUR_MS)).unwrap();
+    replica.run(expiring("c", "alive", 13 * HOUR_MS)).unwrap();
+    replica.go_ahead(14 * HOUR_MS);
+    replica.go_back(2 * HOUR_MS);
+    assert!(!replica.has("over") && replica.has("alive"));
+}
+
+#[test]
+fn at_level_4_a_step_counts_as_confirmed_after_a_day() {
+    let mut replica = at_level_4();
     replica.run(expiring("c", "a", 10 * DAY_MS)).unwrap();
     replica.run(expiring("c", "b", 30 * DAY_MS)).unwrap();
     replica.go_ahead(20 * DAY_MS);
     replica.pass(CLOCK_UNCONFIRMED_MS_MAX - 10);
-    assert!(replica.has("a"));
+    assert!(replica.keeps("a"));
     // A later step needs a day of its own.
     replica.go_ahead(9 * DAY_MS);
     replica.pass(10);
-    assert!(replica.has("a"), "a new step may still be corrected");
+    assert!(replica.keeps("a"), "a new step may still be corrected");
     replica.pass(HOUR_MS);
-    assert!(!replica.has("a") && replica.has("b"));
+    assert!(!replica.keeps("a") && replica.keeps("b"));
     replica.pass(CLOCK_UNCONFIRMED_MS_MAX - HOUR_MS - 20);
-    assert!(replica.has("b"));
+    assert!(replica.keeps("b"));
     replica.pass(20);
-    assert!(!replica.has("b"));
+    assert!(!replica.keeps("b"));
     assert_eq!(replica.state.clock_unconfirmed(), Duration::ZERO);
     assert_eq!(replica.step_clock(0, true), 0, "nothing is left to confirm");
+    assert_eq!(replica.count_in(&[&SET_BACKS]), 0, "a node of 0.5 has no such row");
+}
+
+#[test]
+fn an_upgrade_keeps_an_outage_and_does_not_count_a_corrected_step() {
+    let mut replica = at_level_4();
+    replica.run(expiring("c", "over", 5 * DAY_MS)).unwrap();
+    replica.run(expiring("c", "alive", 10 * DAY_MS)).unwrap();
+    replica.go_ahead(40 * DAY_MS);
+    replica.go_back(40 * DAY_MS);
+    replica.go_ahead(5 * DAY_MS);
+    replica.run(RaiseFeatureLevel { level: NEWEST_LEVEL, confirmed: vec![1] }).unwrap();
+    for _ in 0..3 {
+        assert!(!replica.has("over") && replica.keeps("over") && replica.has("alive"));
+        replica.pass(DAY_MS);
+    }
 }
 
 #[test]
 fn a_node_that_is_off_every_night() {
     let mut replica = Replica::with_collection();
     replica.run(expiring("c", "week", 7 * DAY_MS)).unwrap();
-    for night in 1.. {
+    for night in 1..=7 {
         replica.pass(8 * HOUR_MS);
         replica.go_ahead(16 * HOUR_MS);
-        if !replica.has("week") {
-            // Each night's forward step is confirmed some days later.
-            assert!((9..=12).contains(&night), "{night}");
-            return;
-        }
+        assert_eq!(replica.has("week"), night < 7, "{night}");
     }
 }
 
@@ -300,31 +384,26 @@ enum Event {
     Pass(u64),
     /// All nodes were off.
     Off(u64),
-    /// A clock is ahead by this much, for a few seconds.
-    Wrong(u64),
+    /// A clock is ahead by this much, for this long.
+    Wrong(u64, u64),
 }
 
-/// Either the nodes are off at times, or a clock is wrong at times.
 fn events() -> impl Strategy<Value = Vec<Event>> {
-    let with = |step: BoxedStrategy<Event>| {
-        let event = prop_oneof![
-            (1..40 * DAY_MS).prop_map(Event::Write),
-            (1..2 * DAY_MS).prop_map(Event::Pass),
-            step,
-        ];
-        proptest::collection::vec(event, 1..20)
-    };
-    let off = (1..30 * DAY_MS).prop_map(Event::Off).boxed();
-    let wrong = (CLOCK_STEP_MS_MIN..60 * DAY_MS).prop_map(Event::Wrong).boxed();
-    prop_oneof![with(off), with(wrong)]
+    let event = prop_oneof![
+        (1..40 * DAY_MS).prop_map(Event::Write),
+        (1..2 * DAY_MS).prop_map(Event::Pass),
+        (1..30 * DAY_MS).prop_map(Event::Off),
+        (1..60 * DAY_MS, 1..3 * DAY_MS).prop_map(|(by_ms, ms)| Event::Wrong(by_ms, ms)),
+    ];
+    proptest::collection::vec(event, 1..20)
 }
 
 proptest! {
     #[test]
     #[ignore = "slow: make test-all"]
-    fn nothing_ends_early(events in events()) {
+    fn nothing_ends_early_or_late(events in events()) {
         let mut replica = Replica::with_collection();
-        // Key, expiry by the real time, and whether it was there without the wrong clocks.
+        // Each key with its expiry by the real time.
         let mut written = Vec::new();
         let mut now_ms = 0;
         for (number, event) in events.into_iter().enumerate() {
@@ -338,21 +417,20 @@ proptest! {
                     replica.pass(ms);
                     now_ms += ms;
                 }
+                // Each step takes a millisecond of its own.
                 Event::Off(ms) => {
                     replica.go_ahead(ms);
-                    now_ms += ms;
+                    now_ms += ms + 1;
                 }
-                Event::Wrong(ms) => {
-                    replica.go_ahead(ms);
-                    replica.pass(5_000);
-                    replica.go_back(ms);
-                    now_ms += 5_000;
+                Event::Wrong(by_ms, ms) => {
+                    replica.go_ahead(by_ms);
+                    replica.pass(ms);
+                    replica.go_back(by_ms);
+                    now_ms += ms + 2;
                 }
             }
-            // Each step takes a millisecond of its own.
-            now_ms += 10;
-            for (key, end_ms) in written.iter().filter(|(_, end_ms)| *end_ms > now_ms) {
-                prop_assert!(replica.has(key), "{key} ends at {end_ms}, it is {now_ms}");
+            for (key, end_ms) in &written {
+                prop_assert_eq!(replica.has(key), now_ms < *end_ms, "{} at {}", key, now_ms);
             }
         }
     }

@@ -14,6 +14,7 @@ mod expiries;
 mod feature_level;
 mod gc;
 mod gc_model;
+mod hiding;
 mod history;
 mod idempotency;
 mod keyring;

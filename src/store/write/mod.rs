@@ -28,6 +28,7 @@ use super::change_log;
 use super::error::{RequestError, StateError};
 use super::expiries::upkeep;
 use super::key::{after_prefix, record_row, versions_of};
+use super::read::hiding;
 use super::read::lookup::{Found, Lookup, Value};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
@@ -266,6 +267,11 @@ fn check(
     };
     let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
     tx.work_bytes.add(old.as_ref().map_or(0, |old| old.taken.bytes));
+    // A hidden record would return if the clock was set back, so its deletion needs a tombstone.
+    let needs_tombstone = old.as_ref().is_some_and(|old| !old.is_expired);
+    if let Some(Found { expires: Some(deadline), is_expired: is_expired @ false, .. }) = &mut old {
+        *is_expired = hiding::is_hidden(tx, &target.read_view, *deadline)?;
+    }
     let live = old.as_ref().filter(|old| !old.is_expired);
 
     if !hooks::meets_condition(tx, write)? {
@@ -276,7 +282,7 @@ fn check(
     let mut sum = None;
     let effect = match &write.action {
         Action::Check => Effect::Nothing,
-        Action::Delete if live.is_none() => Effect::Nothing,
+        Action::Delete if !needs_tombstone => Effect::Nothing,
         Action::Delete => Effect::Delete,
         Action::Put { value, content_type, expiry } => Effect::Put {
             expires: deadline(tx, *expiry)?,

@@ -144,7 +144,8 @@ impl Search<'_> {
             }
             // A view's shift is added to the expiry times of the layer's records.
             let [one_shift, other_shift] = sides.map(|side| side.map(|side| side.shift));
-            let has_other_clock = one.time != other.time || one_shift != other_shift;
+            let has_other_clock =
+                one.time != other.time || one.hiding != other.hiding || one_shift != other_shift;
             if layer.stored.has_expiry && has_other_clock {
                 // Any record may have expired in only one of the views.
                 self.scan(id, &[KeyRange::everything()], Versions { after: 0, ..versions })?;

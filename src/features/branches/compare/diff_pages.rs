@@ -11,7 +11,7 @@ use ratoon_model::kv::View;
 use ratoon_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_RECORDS_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CollectionId, CommitTime, Failure, Index, KeyBounds, MergeRules, Revision, Scope,
+    Code, CollectionId, Failure, Index, KeyBounds, MergeRules, Revision, Scope,
 };
 use ratoon_store::error::RequestError;
 use ratoon_store::read;
@@ -183,7 +183,7 @@ impl Compared {
 }
 
 fn empty() -> ReadView {
-    ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new() }
+    ReadView { index: 0, time: BEFORE_EXPIRY, layers: Vec::new(), hiding: None }
 }
 
 impl Position {
@@ -314,6 +314,7 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
     // A page skips the collections that are equal.
     for (number, compared) in all.iter().enumerate().skip(first) {
         let comparison = compared.comparison(view, indexes, &options.against)?;
+        let comparison = without_hidden(view, comparison, options)?;
         let KeyBounds { start: lowest, end } = options.bounds.clone();
         let page = comparison.page(
             view,
@@ -322,11 +323,11 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
         )?;
         budget = budget.minus(page.spent).minus_bytes(page.range_bytes);
 
-        let times = [comparison.ours.time, comparison.theirs.time];
+        let sides = [&comparison.ours, &comparison.theirs];
         response.differences = page
             .differences
             .into_iter()
-            .map(|found| message(found, times, options.keys_only))
+            .map(|found| message(found, sides, options.keys_only))
             .collect();
         [response.from, response.to] =
             compared.sides.each_ref().map(|side| side.as_ref().map(|member| (&member.name).into()));
@@ -356,16 +357,36 @@ pub fn diff(view: &dyn View, options: &DiffOptions) -> Result<v1::DiffResponse, 
     Ok(response)
 }
 
-fn message(difference: Difference, times: [CommitTime; 2], keys_only: bool) -> v1::Difference {
+/// Makes a comparison treat the records that reads hide as absent.
+fn without_hidden(
+    view: &dyn View,
+    mut comparison: Comparison,
+    options: &DiffOptions,
+) -> Result<Comparison, RequestError> {
+    let (_, revision) = &options.to;
+    let [ours, theirs] = match &options.against {
+        Against::Other(_, other) => [other, revision],
+        Against::Source(direction, _) => direction.sides(revision, &Revision::Now),
+        Against::Revert(..) | Against::Restore { .. } => [&Revision::Now; 2],
+    };
+    comparison.ours = comparison.ours.shown_for(view, ours)?;
+    comparison.theirs = comparison.theirs.shown_for(view, theirs)?;
+    if let Some(base) = comparison.base.take() {
+        comparison.base = Some(base.shown_for(view, theirs)?);
+    }
+    Ok(comparison)
+}
+
+fn message(difference: Difference, sides: [&ReadView; 2], keys_only: bool) -> v1::Difference {
     let Difference { key, ours, theirs, is_conflict } = difference;
-    let record = |value: Option<Value>, time| {
-        let record = value?.into_record(key.clone(), time);
+    let record = |value: Option<Value>, side: &ReadView| {
+        let record = value?.into_record(key.clone(), |deadline| side.expires_at(deadline));
         // Only its value tells a folder marker from another record.
         let has_value = !keys_only || key.ends_with(b"/");
         Some(if has_value { record } else { v1::Record { value: Bytes::new(), ..record } })
     };
-    let from = record(ours, times[0]);
-    let to = record(theirs, times[1]);
+    let from = record(ours, sides[0]);
+    let to = record(theirs, sides[1]);
     v1::Difference { key, from, to, conflict: is_conflict }
 }
 

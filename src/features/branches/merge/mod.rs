@@ -551,7 +551,7 @@ fn comparison(
     let base = match part.base {
         Some(base) => Some(side(base)?),
         None if merge.kind() == Kind::Restore => None,
-        None => Some(ReadView { index: 0, time, layers: Vec::new() }),
+        None => Some(ReadView { index: 0, time, layers: Vec::new(), hiding: None }),
     };
     let name = part.target.as_ref().map_or("", |target| &target.name);
     Ok(Comparison {

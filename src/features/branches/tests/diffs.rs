@@ -101,3 +101,25 @@ fn later_pages_of_a_diff_keep_the_revisions_of_the_first() {
     assert!(second.cursor.is_empty());
     assert_eq!(first.differences.len() + second.differences.len(), keys.len());
 }
+
+#[test]
+fn a_diff_hides_the_records_that_reads_hide() {
+    let mut replica = filled();
+    replica.run(clone_now("c", "d")).unwrap();
+    let before_put = replica.state.applied();
+    replica.run(expiring("c", "e", 60_000)).unwrap();
+    let after_put = replica.state.applied();
+    let update = Against::Source(Direction::Update, MergeRules::default());
+    let of_clone = between(("c", Revision::Now), ("d", Revision::Now));
+    let all = [since(before_put), DiffOptions { against: update, ..of_clone.clone() }, of_clone];
+    assert!(all.iter().all(|options| shown(&replica, options).starts_with("e:")));
+
+    replica.run(Command::step_clock(3_600_000, false)).unwrap();
+    assert!(all.iter().all(|options| shown(&replica, options).is_empty()));
+    assert_eq!(shown(&replica, &since(after_put)), "e:{\"v\":1}>");
+
+    // A merge must not take the hidden record for a deleted one.
+    replica.run(Command::merge_clone(collection("d"), OnConflict::Theirs, 100)).unwrap();
+    replica.run(Command::step_clock(-3_600_000, false)).unwrap();
+    assert!(all.iter().all(|options| shown(&replica, options).starts_with("e:")));
+}

@@ -22,6 +22,7 @@ use ratoon_store::collections::{self, updated_settings};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::expiries::set_back;
 use ratoon_store::read::has_tags;
+use ratoon_store::read::hiding::{self, SourceTime};
 use ratoon_store::staging::frozen;
 use ratoon_store::stored::Layer;
 use ratoon_store::tables::COLLECTIONS;
@@ -39,13 +40,14 @@ use super::senders::is_beyond_grant;
 /// A mirror compares itself with its source this often.
 const VERIFY_INTERVAL: Duration = Duration::from_hours(24);
 
-/// Makes the staged rows, names and settings of all members visible. `time` is the source's.
+/// Makes the staged rows, names and settings of all members visible.
 pub(super) fn publish(
     tx: &mut Transaction<'_>,
     scope: &Scope,
     replication: &mut Replication,
-    time: CommitTime,
+    source: &SourceTime,
 ) -> Result<(), RequestError> {
+    let time = source.time;
     require_quota_to_publish(tx, scope, replication, time)?;
 
     let members_before = replication.members.len();
@@ -59,6 +61,9 @@ pub(super) fn publish(
         let is_changed = has_staged_rows(&layer) || member.is_hidden || has_new_settings;
         has_changes |= is_changed;
 
+        if may_expire(&layer) {
+            hiding::note_source(tx, member.layer(), source)?;
+        }
         if !phase.is_mirror() {
             frozen::thaw(tx, member.layer(), &mut layer)?;
         } else if is_changed || may_expire(&layer) {

@@ -38,6 +38,7 @@ use ratoon_store::catalog;
 use ratoon_store::collections::clones;
 use ratoon_store::error::RequestError;
 use ratoon_store::read::collection_of;
+use ratoon_store::read::hiding::SourceTime;
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::hooks::{self, Event};
 use ratoon_watches::feed::{cursor_after, has_changed};
@@ -266,7 +267,13 @@ fn apply_page(
     // publication.
     let is_complete = page.caught_up && !replication.wants_before(Kind::Verify);
     if is_complete {
-        publish(tx, scope, replication, time)?;
+        let source = SourceTime {
+            time,
+            set_backs: page.set_backs.clone().map(|it| it.moved(time.ahead_ms())),
+            idle: Duration::from_millis(page.idle_ms.min(NUMBER_MAX)),
+            transit_max: age,
+        };
+        publish(tx, scope, replication, &source)?;
         note_published(tx, replication, page, age);
         note_locks(tx, &layers, page)?;
         let next = replication.phase().after_publication(page.is_fenced);

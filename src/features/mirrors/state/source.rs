@@ -34,7 +34,7 @@ use ratoon_model::proto::revision_from;
 use ratoon_model::proto::v1::StartReplicationRequest;
 use ratoon_model::proto::v1::event::Kind as Event;
 use ratoon_model::types::{
-    ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Permission,
+    Capability, ClusterTime, Code, CollectionId, Command, CommitTime, Failure, Name, Permission,
     RegisteredClient, Scope, SetSlot,
 };
 use ratoon_store::cluster::incarnations;
@@ -44,7 +44,7 @@ use ratoon_store::read::lookup::Value;
 use ratoon_store::read::read_view::{ReadView, resolve};
 use ratoon_store::stored::{Applied, FreezeReason, Layer};
 use ratoon_store::tables::{APPLIED, CLUSTER, COUNTERS};
-use ratoon_store::{Features, catalog, gaps};
+use ratoon_store::{Features, catalog, clock, gaps};
 use ratoon_watches::feed::{FeedEvent, cursor_after, feed, is_outdated, is_unprovable, short_hash};
 use ratoon_watches::tables::{SLOTS, Slot};
 
@@ -495,13 +495,20 @@ impl Source<'_> {
         header.index = index;
         header.unix_ms = time.unix.as_millis();
         header.time = Some(self.offset.to_lineage(time.deadline(Duration::ZERO)));
+        header.idle_ms = header.source_ms.saturating_sub(time.monotonic.as_millis());
+        if Capability::ExpiryByTimeOfDay.is_in(COUNTERS.read(self.view)?.feature_level) {
+            let mut set_backs = clock::set_backs(self.view)?.moved(-time.ahead_ms());
+            // The copy of an earlier revision has seen none of the later steps.
+            set_backs.steps.retain(|step| step.at_ms < 0);
+            header.set_backs = Some(set_backs);
+        }
         Ok(catalog)
     }
 
     /// The time that decides which records the pages omit as expired.
     ///
-    /// Nothing expires in a fenced scope, so mirrors get the time of the fence. Otherwise a
-    /// promoted mirror would lack records that readers still see here, and no change would tell a
+    /// The time of a fenced scope stands still, so mirrors get the time of the fence. Otherwise a
+    /// promoted mirror would lack records that are still stored here, and no change would tell a
     /// failback to delete them. A first page has the current time, because the receiver compares
     /// its own clocks with it.
     fn expiry_time(&self, now: CommitTime) -> Result<CommitTime, RequestError> {
@@ -575,6 +582,10 @@ impl Source<'_> {
     /// its position valid while it rests.
     fn is_page_due(&self) -> Result<bool, RequestError> {
         let Some(cursor) = self.first_cursor()? else { return Ok(true) };
+        // The mirror hides records by the clock of its last page.
+        if clock::set_backs(self.view)?.last_index > self.request.published_index {
+            return Ok(true);
+        }
         Ok(self.slot()?.is_none() || is_outdated(self.view, &self.scope, &cursor)?)
     }
 

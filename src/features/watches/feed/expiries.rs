@@ -3,13 +3,14 @@
 //! It merges all series of the layers that the collection reads. The results are only *candidates*: a version
 //! may have been replaced before its deadline, or be invisible to a clone.
 //!
-//! Where the time of a mirror goes back, it also lists the deadlines that have no longer passed, because
-//! readers see these records again.
+//! Where the time of day is set back, or the time of a mirror goes back, it also lists the deadlines that
+//! have no longer passed, because readers see these records again.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use ratoon_model::proto::internal::v1::SetBacks;
 use ratoon_model::types::{ClusterTime, Code, CommitTime, Failure, Index, LayerId, RunningTime};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
@@ -42,6 +43,7 @@ pub struct Candidate {
 
 pub struct Candidates<'a> {
     clock: LayerClock<'a>,
+    pub set_backs: SetBacks,
     /// A row of each series, with the shift of its layer.
     series: Vec<(ExpiryKey, RunningTime)>,
     last_index: Index,
@@ -49,6 +51,8 @@ pub struct Candidates<'a> {
     stretch: RangeInclusive<Index>,
     /// The time at the index before the stretch.
     time_before: CommitTime,
+    /// The position among the steps of the time of day at the end of the stretch.
+    last_ahead_ms: i64,
     /// The next row of each series, with the shift of its layer. During a materialization, a version and its
     /// copy have the same place.
     heads: BTreeMap<(Index, Position), Vec<(ExpiryKey, RunningTime)>>,
@@ -108,10 +112,12 @@ impl<'a> Candidates<'a> {
         let (first, last_index) = indexes.into_inner();
         let mut candidates = Candidates {
             clock,
+            set_backs: clock.set_backs()?,
             series,
             last_index,
             stretch: first..=first,
             time_before: BEFORE_EXPIRY,
+            last_ahead_ms: 0,
             heads: BTreeMap::new(),
             is_approximate: !clock.is_known_from(first - 1)?,
         };
@@ -131,7 +137,7 @@ impl<'a> Candidates<'a> {
         };
         let ((_, position), rows) = head.remove_entry();
         let is_revived =
-            rows.iter().all(|(row, shift)| row.deadline(*shift).has_passed(self.time_before));
+            rows.iter().all(|(row, shift)| self.has_passed(row.deadline(*shift), self.time_before));
         self.stretch = index..=*self.stretch.end();
         for (row, shift) in &rows {
             self.add_head(&row.successor(), *shift)?;
@@ -145,6 +151,10 @@ impl<'a> Candidates<'a> {
         Ok(Some(Candidate { position, layers, expired_by, is_revived }))
     }
 
+    fn has_passed(&self, deadline: RunningTime, time: CommitTime) -> bool {
+        deadline.has_passed(self.set_backs.time_for(deadline, time))
+    }
+
     fn skip_empty_stretches(&mut self) -> Result<(), StateError> {
         while self.heads.is_empty() && *self.stretch.end() < self.last_index {
             self.begin_stretch(*self.stretch.end() + 1, None)?;
@@ -153,12 +163,26 @@ impl<'a> Candidates<'a> {
     }
 
     fn begin_stretch(&mut self, first: Index, start: Option<Position>) -> Result<(), StateError> {
-        self.stretch = first..=self.clock.end_of_stretch(first)?.min(self.last_index);
+        let mut last = self.clock.end_of_stretch(first)?.min(self.last_index);
         self.time_before = self.clock.time_at(first - 1)?.unwrap_or(BEFORE_EXPIRY);
+        self.last_ahead_ms = self.clock.time_at(last)?.map_or(i64::MIN, CommitTime::ahead_ms);
+
+        // A set-back is a stretch of its own.
+        let passed = self.time_before.ahead_ms()..self.last_ahead_ms;
+        let positions = self.set_backs.steps.iter().map(|step| step.at_ms);
+        if let Some(at_ms) = positions.filter(|at_ms| passed.contains(at_ms)).min()
+            && let Some(index) =
+                self.clock.first_where(first..=last, |time| time.ahead_ms() > at_ms)?
+        {
+            last = first.max(index - 1);
+        }
+        self.stretch = first..=last;
+
         let time = self.clock.time_at(first)?;
         for (series, shift) in self.series.clone() {
             // The rows between these two keys belong to the first index.
             let mut bounds = [self.time_before, time.unwrap_or(self.time_before)]
+                .map(|time| self.set_backs.time_for(series.deadline(shift), time))
                 .map(|time| series.bound_at(time, shift));
             bounds.sort();
             let [mut from, later] = bounds;
@@ -174,9 +198,12 @@ impl<'a> Candidates<'a> {
     fn add_head(&mut self, from: &ExpiryKey, shift: RunningTime) -> Result<(), StateError> {
         let Some(row) = from.seek(self.clock.view)? else { return Ok(()) };
         let deadline = row.deadline(shift);
-        let index = if deadline.has_passed(self.time_before) {
+        let index = if self.has_passed(deadline, self.time_before) {
             // The time has gone back, so the stretch has only this index.
             Some(*self.stretch.start())
+        } else if deadline.assumed_ahead_ms < self.last_ahead_ms {
+            // The time of day has stepped since the write.
+            self.clock.first_where(self.stretch.clone(), |time| self.has_passed(deadline, time))?
         } else {
             self.clock.first_past(deadline, self.stretch.clone())?
         };

@@ -25,8 +25,8 @@ use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::event::Kind;
 use ratoon_model::types::{
-    ClusterTime, Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, Scope,
-    UnixTime,
+    ClusterTime, Code, CollectionId, CollectionName, Digest, Failure, Index, Revision, RunningTime,
+    Scope, UnixTime,
 };
 use ratoon_store::commits::{index_at, last_commit, may_have_committed};
 use ratoon_store::error::{RequestError, StateError};
@@ -37,7 +37,7 @@ use ratoon_store::read::read_view::{require_applied, tag_row};
 use ratoon_store::stored::Placement;
 use ratoon_store::tables::{CLUSTER, EVENTS};
 use ratoon_store::transaction::Transaction;
-use ratoon_store::{catalog, gaps, namesakes, read};
+use ratoon_store::{catalog, clock, gaps, namesakes, read};
 
 use self::expiries::Position;
 use self::spans::Spans;
@@ -218,6 +218,8 @@ pub fn watch(
     let options = FeedOptions { is_latest, is_watch: true };
     let page = read_feed(view, scope, cursor, options, size, Spans::load)?;
     let now = read::time(view)?;
+    let set_backs = clock::set_backs(view)?;
+    let expires_at = |deadline: RunningTime| deadline.unix_at(set_backs.time_for(deadline, now));
     let content_index = cursor.is_initial.then_some(cursor.index);
     *cursor = page.cursor;
 
@@ -234,9 +236,9 @@ pub fn watch(
             previous_name,
             cursor,
         } = event;
-        let previous = previous.map(|value| value.into_record(key.clone(), now));
+        let previous = previous.map(|value| value.into_record(key.clone(), expires_at));
         let record = matches!(kind, Kind::Put | Kind::Delete | Kind::Expire | Kind::DeleteRange)
-            .then(|| value.unwrap_or_default().into_record(key, now));
+            .then(|| value.unwrap_or_default().into_record(key, expires_at));
         v1::Event {
             kind: kind.into(),
             index,

@@ -25,7 +25,7 @@ use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::{RANGE_CACHE_BYTES_MAX, SCAN_PAGE_READ_BYTES_MAX};
 use ratoon_model::proto::internal::v1::FeedCursor;
 use ratoon_model::proto::v1::event::Kind;
-use ratoon_model::types::{CollectionId, Index, Scope};
+use ratoon_model::types::{CollectionId, Index, Revision, Scope};
 use ratoon_store::change_log::{Changed, changes_from};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::expiries::{self, LayerClock};
@@ -306,7 +306,10 @@ impl Reader<'_> {
         let cursor_position = (self.cursor.version, self.cursor.key.clone());
         // An earlier page may have ended in the middle of these changes.
         let (from, key) = first_change.max(cursor_position);
-        let newest = self.newest(span, layer);
+        let mut newest = self.newest(span, layer);
+        if self.is_latest {
+            newest = self.shown(layer, newest, &Revision::Now)?;
+        }
         for row in changes_from(self.view, span.layer, from, key) {
             let changed = row?;
             if !versions.contains(&changed.version) {
@@ -392,7 +395,9 @@ impl Reader<'_> {
         };
         let before = at(self.cursor.index - 1)?;
         let after = at(self.cursor.index)?;
-        Ok(self.lookup.value(&ReadView { time: after.time, ..before }, key)?)
+        let replaced = ReadView { time: after.time, ..before };
+        let replaced = self.shown(layer, replaced, &Revision::Index(after.index))?;
+        Ok(self.lookup.value(&replaced, key)?)
     }
 
     /// Whether a key has a later version, which the feed will report instead. If so, the read of
@@ -415,6 +420,19 @@ impl Reader<'_> {
     /// The records of the span's layer as readers see them now.
     fn newest(&self, span: &Span, layer: &Layer) -> ReadView {
         ReadView::published(span.layer, layer, self.applied.index, self.applied.time)
+    }
+
+    /// Hides from a watch what reads of a revision hide. A replication copies these records, too.
+    fn shown(
+        &self,
+        layer: &Layer,
+        read_view: ReadView,
+        revision: &Revision,
+    ) -> Result<ReadView, StateError> {
+        if !self.is_watch || (!layer.stored.has_expiry && layer.below.is_empty()) {
+            return Ok(read_view);
+        }
+        read_view.shown_for(self.view, revision)
     }
 
     /// The value that the put at `version` has written.
@@ -446,6 +464,10 @@ impl Reader<'_> {
             readable_at(self.view, span.layer, layer, index)?
                 .ok_or_else(|| self.gap(layer.gc_horizon.index))?
         };
+        // Older content is followed by the events of its expiries.
+        let is_newest = read_view.index == self.newest(span, layer).index;
+        let revision = if is_newest { Revision::Now } else { Revision::Index(index) };
+        let read_view = self.shown(layer, read_view, &revision)?;
 
         let start = self.cursor.key.clone();
         let prefix = self.cursor.prefix.clone();
@@ -550,7 +572,8 @@ impl<'a> Reader<'a> {
         // Below the GC horizon, a version that had returned and was then replaced leaves no trace.
         let lacks_versions = first <= layer.gc_horizon.index && !self.is_latest;
         let lacks_returns = (candidates.is_approximate || lacks_versions)
-            && expiries::set_back_at(self.view, span.layer)? >= first;
+            && expiries::set_back_at(self.view, span.layer)?.max(candidates.set_backs.last_index)
+                >= first;
         if is_trimmed || lacks_times || lacks_returns || layer.is_out_of_history() {
             return Err(self.gap(layer.gc_horizon.index));
         }
@@ -679,12 +702,15 @@ impl<'a> Reader<'a> {
         layer: &Layer,
         value: &Value,
     ) -> Result<bool, StateError> {
-        match value.expires {
-            Some(deadline) if self.is_watch && !self.is_latest => {
-                LayerClock { view: self.view, id: span.layer, layer }
-                    .has_passed(deadline, self.cursor.index)
-            }
-            _ => Ok(false),
+        let Some(deadline) = value.expires else { return Ok(false) };
+        if !self.is_watch || self.is_latest {
+            return Ok(false);
         }
+        let clock = LayerClock { view: self.view, id: span.layer, layer };
+        let has_stepped = deadline.assumed_ahead_ms < self.newest(span, layer).time.ahead_ms();
+        if has_stepped && let Some(time) = clock.time_at(self.cursor.index)? {
+            return Ok(deadline.has_passed(clock.set_backs()?.time_for(deadline, time)));
+        }
+        clock.has_passed(deadline, self.cursor.index)
     }
 }

@@ -21,14 +21,14 @@ fn follow_ahead(replica: &mut Replica, ahead_ms: u64) {
 }
 
 #[test]
-fn a_mirror_reports_an_expiry_when_its_readers_see_it() {
+fn a_mirror_reports_an_expiry_with_the_next_page() {
     let mut replica = Replica::mirrored(&["m"]);
     replica.run(expiring("c", "x", 1_000)).unwrap();
     replica.follow("m").unwrap();
     let mut watch = Watch::now(&replica, "default/m");
     replica.clock_ms += 2_000;
     replica.edit("c", "a=2");
-    assert!(replica.shown("m").contains("x="));
+    assert!(!replica.shown("m").contains("x="));
     assert_eq!(watch.poll(&replica).unwrap(), "");
     replica.follow("m").unwrap();
     assert_eq!(watch.poll(&replica).unwrap(), "x expired, a=2");

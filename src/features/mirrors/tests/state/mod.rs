@@ -2,6 +2,7 @@
 //! does not check. Source and mirrors are collections of one replica.
 
 mod expiries;
+mod hiding;
 mod locks;
 
 use bytes::Bytes;
@@ -162,9 +163,11 @@ fn a_mirror_of_a_fenced_source_has_what_the_readers_of_that_source_see() {
     replica.clock_ms += 2_000;
     replica.run(Command::OPEN_SESSION).unwrap();
     replica.follow("m").unwrap();
-    assert_eq!([replica.shown("c"), replica.shown("m")], [before_fence.clone(), before_fence]);
+    let newest = Revision::Index(replica.state.applied());
     let [at_source, at_mirror] = ["c", "m"].map(|name| {
-        let record = read::get(&replica.view(), &collection(name), b"e", &Revision::Now);
+        replica.assert_shows(name, "a=1 b=1");
+        assert_eq!(replica.shown_at(name, newest.clone()).unwrap(), before_fence);
+        let record = read::get(&replica.view(), &collection(name), b"e", &newest);
         record.unwrap().unwrap().expires_unix_ms.unwrap()
     });
     assert_eq!(at_mirror, at_source);
