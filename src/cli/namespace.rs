@@ -203,15 +203,6 @@ async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(
         v1::DropNamespaceRequest { name: name.to_string(), recursive, purge, session: None };
     let response = client.call(request).await?;
 
-    // The drop has succeeded, so this must not fail the command.
-    match remaining_grants(&client, &name).await {
-        Ok(Some(note)) => context.output.note(&note),
-        Ok(None) => {}
-        Err(failure) => {
-            context.output.note(&format!("cannot list the grants for {name}: {}", failure.message))
-        }
-    }
-
     let done = if purge { "purged" } else { "dropped" };
     let mut lines = vec![format!("{done} namespace {name}")];
     lines.extend(
@@ -225,21 +216,6 @@ async fn drop_namespace(context: &Context, arguments: DropArguments) -> Result<(
             .by_admin()
     });
     undo::report(context, document(&response), &lines.join("\n"), undo)
-}
-
-/// Names the clients that would get access to a new namespace with this name. The cluster shows other
-/// clients only to an administrator.
-async fn remaining_grants(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
-    let prefix = format!("{name}=");
-    let mut clients = client.list_clients().await?;
-    clients.retain(|client| client.grants.iter().any(|grant| grant.starts_with(&prefix)));
-    let names: Vec<String> = clients.into_iter().map(|client| client.name).collect();
-    Ok((!names.is_empty()).then(|| {
-        format!(
-            "the grants of these clients also apply to a new namespace {name}: {}",
-            names.join(", ")
-        )
-    }))
 }
 
 /// Formats a quota as `1.50 GiB of 20.00 GiB for lab-*`; empty if there is none.

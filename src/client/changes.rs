@@ -53,6 +53,9 @@ pub struct RestoreOptions {
     pub bounds: KeyBounds,
     /// Instead of a revision: a copy in another namespace, whose collections the restore may move.
     pub source: Option<Scope>,
+    /// If `source` is from a backup of the same namespace: the index of the restore point. A dropped
+    /// namespace then gets its grants back.
+    pub backup_index: Index,
     /// The message and author for the log.
     pub note: Note,
 }
@@ -336,13 +339,14 @@ impl Client {
         options: impl Into<RestoreOptions>,
     ) -> Result<v1::MergeResponse, Failure> {
         let scope = scope.into();
-        let RestoreOptions { revision, bounds, source, note } = options.into();
+        let RestoreOptions { revision, bounds, source, backup_index, note } = options.into();
         let request = v1::RestoreRequest {
             scope: scope.to_string(),
             revision: (&revision).into(),
             start: bounds.start.clone(),
             end: bounds.end.clone(),
             source: source.as_ref().map(Scope::to_string).unwrap_or_default(),
+            backup_index,
             note: Some(note),
             ..Default::default()
         };

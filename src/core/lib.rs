@@ -8,6 +8,7 @@
 pub mod admin;
 mod commands;
 pub mod features;
+pub mod revocations;
 
 pub use features::{FEATURES, SERVICES};
 pub use ratoon_jobs::{self as jobs, conditions, host, ranges};

@@ -13,6 +13,7 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
     SubjectPublicKeyInfo,
 };
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage};
 
@@ -109,6 +110,12 @@ impl PublicKey {
     /// Returns the hash of the key, which is the form in which a client's key is registered.
     pub fn hash(&self) -> [u8; 32] {
         Digest::of(&self.0).0
+    }
+
+    /// The key in a certificate (PEM), which is not verified. None if it cannot be parsed.
+    pub fn of_certificate(pem: &str) -> Option<PublicKey> {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+        Some(parse_certificate(&der).ok()?.1)
     }
 }
 

@@ -1,8 +1,8 @@
 //! A namespace inherits nothing from a *namesake*: an earlier namespace that had its name.
 //!
-//! Grants refer to names, and names are reused: `pr-1` is a clone of `prod` today, and a clone of
-//! `demo` with other guests tomorrow. So a grant covers only what has happened since the current
-//! namespace was created. Anything older is for administrators.
+//! A grant for a pattern outlasts its namespaces, and names are reused: `pr-1` is a clone of `prod`
+//! today, and a clone of `demo` with other guests tomorrow. So a grant covers only what has happened
+//! since the current namespace was created. Anything older is for administrators.
 //!
 //! Slots, replications, guests, the TTL and the file store are deleted with their namespace. Tags
 //! and commit histories belong to the id of a collection. These things outlive a

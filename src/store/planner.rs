@@ -34,9 +34,10 @@ use ratoon_model::limits::{
 };
 use ratoon_model::proto::internal::v1::{AdvanceLayer, Expire, TrimChanges, TrimTimes};
 use ratoon_model::types::{
-    ClusterTime, Command, CommitTime, Index, LayerId, Purge, Request, RunningTime,
+    Capability, ClusterTime, Command, CommitTime, Index, LayerId, Purge, Request, RunningTime,
 };
 
+use super::gc::loans::Keepers;
 use super::gc::rules::{VersionRow, versions};
 use super::gc::{first_to_trim, is_dead, position, retained_commits};
 use crate::collections::next_step;
@@ -50,7 +51,7 @@ use crate::read::range_deletions::RangeDeletion;
 use crate::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::stored::{Applied, Commit, FreezeReason, Horizons, Layer, LayerRef, Pass};
 use crate::table::KeyRange;
-use crate::tables::{self, APPLIED, COUNTERS, LAYERS, TIMES};
+use crate::tables::{self, APPLIED, COUNTERS, LAYERS, LOANS, TIMES};
 use crate::transaction::hooks::{Features, Holds, Shortage};
 use crate::{change_log, deadlines, expiries};
 
@@ -67,6 +68,8 @@ const PASS_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// passes read at most this many rows per millisecond on average, a tenth of what a leader can
 /// read.
 const PASS_UNCOUNTED_ROWS_PER_MS: u64 = 10;
+/// Minimum time between passes that only count the loans of a layer again.
+const RECOUNT_INTERVAL: Duration = Duration::from_mins(1);
 /// Layers that the planner of garbage collection inspects in one call.
 const LAYERS_PER_PLAN_MAX: usize = 2_000;
 /// Minimum interval between entries that an idle cluster commits only to let records expire.
@@ -599,7 +602,22 @@ impl Inspector<'_> {
             return Ok(true);
         }
         Ok(stored.next_expiry.is_some_and(|expiry| expiry.has_passed(horizon.time))
-            || self.has_obsolete_range(id, layer, horizon.index)?)
+            || self.has_obsolete_range(id, layer, horizon.index)?
+            || self.may_loans_be_stale(id, layer)?)
+    }
+
+    /// Whether a pass may relieve a borrower whose clone is gone, or a source that is nearly full.
+    /// No entry tells the source of an upgrade, or that a clone has moved to another namespace.
+    fn may_loans_be_stale(&self, id: LayerId, layer: &Layer) -> Result<bool, StateError> {
+        let has_loans = || LOANS.get(self.view, &id).map(|loans| loans.is_some());
+        if layer.stored.superseded > 0 {
+            return has_loans();
+        }
+        Ok(layer.stored.retained > 0
+            && self.now.monotonic - layer.passed_at >= RECOUNT_INTERVAL
+            && Capability::ClonesPayForHistory.is_in(COUNTERS.read(self.view)?.feature_level)
+            && self.features.has_shortage(self.view, layer.collection_id, Shortage::NearlyFull)?
+            && (has_loans()? || !Keepers::of(self.view, id, layer)?.foreign.is_empty()))
     }
 
     /// Whether a range deletion will hide nothing once a pass has deleted the records that it

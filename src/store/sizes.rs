@@ -2,12 +2,12 @@
 //! limit these sizes, and `du` shows them.
 
 use ratoon_model::kv::View;
-use ratoon_model::types::CollectionId;
+use ratoon_model::types::{CollectionId, LayerId};
 
 use super::catalog;
 use super::error::StateError;
 use super::stored::Layer;
-use super::tables::LAYERS;
+use super::tables::{LAYERS, LOANS};
 
 /// What a version costs in addition to its key and value. It pays for the rest of its row. Without
 /// it, empty values with short keys would be almost free.
@@ -16,7 +16,16 @@ pub const VERSION_OVERHEAD_BYTES: u64 = 64;
 /// The length of a content type that the overhead already pays for.
 const INCLUDED_TYPE_BYTES: usize = 32;
 
-/// The total of a layer's charge.
+/// The part of a layer's size that counts for its own namespace. See `gc/loans.rs`.
+pub fn charged_bytes(view: &dyn View, id: LayerId, layer: &Layer) -> Result<u64, StateError> {
+    Ok(layer_bytes(layer).saturating_sub(credit_bytes(view, id)?))
+}
+
+/// The part of a layer's size that is lent to other namespaces.
+pub fn credit_bytes(view: &dyn View, id: LayerId) -> Result<u64, StateError> {
+    Ok(LOANS.get(view, &id)?.map_or(0, |loans| loans.credit_bytes))
+}
+
 pub fn layer_bytes(layer: &Layer) -> u64 {
     version_bytes(layer).saturating_add(layer.stored.file_bytes)
 }
@@ -36,16 +45,20 @@ pub fn with_overhead(bytes: u64, versions: u64) -> u64 {
 }
 
 pub fn collection_bytes(view: &dyn View, id: CollectionId) -> Result<u64, StateError> {
-    Ok(layers(view, id)?.iter().map(layer_bytes).fold(0, u64::saturating_add))
+    let mut bytes = 0_u64;
+    for (id, layer) in layers(view, id)? {
+        bytes = bytes.saturating_add(charged_bytes(view, id, &layer)?);
+    }
+    Ok(bytes)
 }
 
-pub fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<Layer>, StateError> {
+pub fn layers(view: &dyn View, id: CollectionId) -> Result<Vec<(LayerId, Layer)>, StateError> {
     let mut ids = catalog::layers_of(view, id)?;
     // No descriptor names the layer of an incoming collection.
     ids.insert(catalog::first_layer(id));
     let mut layers = Vec::new();
-    for layer in ids {
-        layers.extend(LAYERS.get(view, &layer)?);
+    for id in ids {
+        layers.extend(LAYERS.get(view, &id)?.map(|layer| (id, layer)));
     }
     Ok(layers)
 }

@@ -15,13 +15,13 @@ use ratoon_model::types::{
 
 use super::key::{Expiring, RetainedBy, UserKey};
 use super::stored::{
-    Applied, Arrival, AtIndex, AuditEntry, AuditShare, Client, Cluster, CollectionEntry,
-    CollectionEvent, ConfState, Counters, Deadline, Descriptor, Encoded, Incoming, Layer,
+    Applied, Arrival, AtIndex, AuditEntry, AuditShare, Charge, Client, Cluster, CollectionEntry,
+    CollectionEvent, ConfState, Counters, Deadline, Descriptor, Encoded, Incoming, Layer, Loans,
     Namespace, Node, Pin, Priority, Publication, RangeEnd, Retention, Session, Tag, TimeRow, Token,
     Upstream, UsedKey, Watermark,
 };
 use super::table::Fate::{Deleted, Kept, Shown};
-use super::table::{AnyTable, KeyRange, Table};
+use super::table::{AnyTable, Charges, KeyRange, Table};
 
 #[rustfmt::skip]
 pub const ALL: &[&dyn AnyTable] = &[
@@ -30,7 +30,7 @@ pub const ALL: &[&dyn AnyTable] = &[
     &CLIENTS, &SESSIONS, &KEYED_ANSWERS, &USED_KEYS,
     &DATA_AUDIT, &ACCESS_AUDIT, &CLONE_AUDIT, &AUDIT_SHARES,
     &NAMESPACES, &COLLECTIONS, &DESCRIPTORS, &DROPPED, &INCOMING, &UPSTREAMS, &EVENTS,
-    &LAYERS, &RANGES, &RETENTIONS, &TAGS, &LOG, &DEADLINES, &DUE,
+    &LAYERS, &LOANS, &RANGES, &RETENTIONS, &TAGS, &LOG, &DEADLINES, &DUE,
     &WATERMARKS, &WINDOWS, &PUBLICATIONS, &ARRIVALS,
     &STORED_EXPIRIES, &COLLECTED_EXPIRIES, &TRIMMED_EXPIRIES, &EXPIRY_CURSORS, &TIME_SET_BACKS,
     &SET_BACKS, &SOURCE_CLOCKS,
@@ -95,6 +95,7 @@ pub const EVENTS: Table<(Index, CollectionId), CollectionEvent> = Table::of_rows
 // ---- Layers, and what retains them. It is harmless if a takeover revives a reference.
 
 pub const LAYERS: Table<LayerId, Layer> = Table::of_rows(0x13, Kept);
+pub const LOANS: Table<LayerId, Loans> = Table::of_rows(0x74, Kept).charged(debts);
 /// The range deletions of each layer by their start, the newest first.
 pub const RANGES: Table<(LayerId, UserKey, Reverse<Index>), RangeEnd> =
     Table::of_family(Family::Ranges, Kept);
@@ -141,6 +142,15 @@ pub const SOURCE_CLOCKS: Table<LayerId, SourceClock> = Table::of_messages(0x77, 
 /// The versions of all records of a layer.
 pub fn records(layer: LayerId) -> KeyRange {
     KeyRange::of_prefix(Family::Records, layer.0.to_be_bytes().to_vec())
+}
+
+/// What the loans of a layer cost the borrowers.
+pub fn debts(_: LayerId, loans: Loans) -> Charges {
+    let debt = |(namespace, bytes): (String, u64)| {
+        let charge = Charge { stored_bytes: bytes.into(), ..Charge::default() };
+        Some((Name::parse("namespace", &namespace).ok()?, charge))
+    };
+    loans.debts.into_iter().filter_map(debt).collect()
 }
 
 fn enabled_client(name: Name, client: Client) -> Vec<String> {

@@ -49,18 +49,24 @@ fn a_refusal_names_no_namespace_that_its_client_may_not_read() {
 }
 
 #[test]
-fn the_drop_of_a_namespace_names_the_clients_whose_grants_stay() {
+fn a_grant_ends_with_its_namespace_and_returns_with_a_restore_from_a_backup() {
     let cluster = Cluster::of_one(&[]);
     script(
         &cluster,
-        "ratoon client create owner --grant lab=own; ratoon client create reader --grant lab=read
-        ratoon client create other --grant lab-2=read --grant 'lab*=read'",
+        "ratoon client create owner --grant lab=own
+        ratoon namespace create lab; ratoon collection create lab/c; ratoon put lab/c k first
+        ratoon backup key key; ratoon backup create $PWD/store --key-file key
+        ratoon --profile owner namespace drop lab --recursive --purge --yes",
     );
-    for (profile, named) in [("test", "owner, reader"), ("owner", "owner")] {
-        script(&cluster, "ratoon namespace create lab");
-        let printed = script(&cluster, &format!("ratoon --profile {profile} namespace drop lab"));
-        assert!(printed.contains(&format!("a new namespace lab: {named}\n")), "{printed}");
-    }
+    let read = || cluster.script("ratoon --profile owner get lab/c k").stdout;
+
+    script(&cluster, "ratoon restore lab/ --into next/ --from $PWD/store --key-file key");
+    script(&cluster, "ratoon clone next/ lab/");
+    assert!(read().contains("lacks the grant lab=read"));
+
+    script(&cluster, "ratoon namespace drop lab --recursive --purge --yes");
+    script(&cluster, "ratoon restore lab/ --from $PWD/store --key-file key");
+    assert_eq!(read().trim(), "first");
 }
 
 #[test]
@@ -103,4 +109,72 @@ fn a_take_over_names_the_administrators_that_it_brings_back() {
     let printed =
         script(&cluster, "ratoon init --data new --from $PWD/store --key-file key --take-over");
     assert!(printed.contains("administrators  admin, thief"), "{printed}");
+}
+
+/// Restores the point at which `thief` and `app` had access, and runs `check` with the new node.
+/// `later` runs after that point, and `damage` after the last one. Returns all that is printed.
+fn restore_earlier(later: &str, damage: &str, flags: &str, check: &str) -> String {
+    let mut cluster = Cluster::of_one(&[]);
+    script(
+        &cluster,
+        &format!(
+            "ratoon client create thief --grant admin; ratoon client create app --grant default=write
+            ratoon collection create default/c; ratoon put default/c k good
+            ratoon backup key key; ratoon backup create $PWD/store --key-file key
+            ratoon backup list --json | grep -o '\"index\":[0-9]*' | head -n 1 | cut -d: -f2 >good
+            ratoon --profile thief put default/c k bad
+            {later}
+            ratoon backup create $PWD/store"
+        ),
+    );
+    cluster.stop(1);
+    let addresses = &cluster.node(1).addresses;
+    let (raft, bulk, api, http) =
+        (&addresses.raft, &addresses.bulk, &addresses.api, &addresses.http);
+    script(
+        &cluster,
+        &format!(
+            "{damage}
+            ratoon init --data new --from $PWD/store --key-file key --at $(cat good) {flags} \
+              --listen-raft {raft} --listen-bulk {bulk} --listen-api {api} --listen-http {http}
+            \"$PROGRAM\" start --data new >new.log 2>&1 &
+            trap \"kill $!\" EXIT
+            {check}"
+        ),
+    )
+}
+
+#[test]
+fn a_take_over_at_an_earlier_point_keeps_later_revocations_and_an_administrator() {
+    let printed = restore_earlier(
+        "ratoon client set thief --disabled true; ratoon client renew admin
+        ratoon client set app --grant default=read; ratoon cluster ca rotate",
+        "",
+        "--take-over",
+        "ratoon get default/c k --timeout 60s; echo
+        ratoon --profile thief get default/c k || true
+        ratoon --profile app put default/c k bad || true",
+    );
+    for expected in [
+        "no key   admin: run",
+        "moved    your earlier profile",
+        "\ngood\n",
+        "the client thief is disabled",
+        "lacks the grant default=write",
+    ] {
+        assert!(printed.contains(expected), "{expected}: {printed}");
+    }
+}
+
+#[test]
+fn a_new_cluster_keeps_the_revocations_up_to_the_last_intact_point() {
+    let printed = restore_earlier(
+        "ratoon client drop thief; ratoon backup create $PWD/store; ls store/data >intact
+        ratoon client drop app",
+        "ls store/data | grep -vxFf intact | (cd store/data; xargs rm)",
+        "--profile restored",
+        "ratoon --profile restored client list --timeout 60s",
+    );
+    assert!(printed.contains("cannot be read"), "{printed}");
+    assert!(printed.contains("\napp ") && !printed.contains("thief"), "{printed}");
 }

@@ -18,7 +18,7 @@ use ratoon_core::features::mirrors::messages::Replication;
 use ratoon_core::features::quotas;
 use ratoon_core::features::quotas::tables::Account;
 use ratoon_core::store::stored::{
-    self, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Record,
+    self, Applied, Change, ChangeGroup, Descriptor, Encoded, Incoming, Layer, Loans, Record,
 };
 use ratoon_core::store::{State, read};
 use ratoon_model::codec::{encode_entry, encode_request};
@@ -51,6 +51,7 @@ const LOG: u8 = 0x52;
 const ACCOUNT: u8 = 0x60;
 const INCOMING: u8 = 0x62;
 const UPLOAD: u8 = 0x63;
+const LOANS: u8 = 0x74;
 
 pub struct Accounting {
     state: State,
@@ -135,6 +136,7 @@ impl Accounting {
         let new_count = || Count { view, bytes: BTreeMap::new() };
         let mut data = new_count();
         data.add_versions()?;
+        data.move_loans()?;
         data.add_uploads()?;
         let mut metadata = new_count();
         metadata.add_metadata()?;
@@ -181,6 +183,26 @@ impl Count<'_> {
 
     fn add_versions(&mut self) -> Result<()> {
         self.add_layers(Family::Records, Self::version_bytes)
+    }
+
+    /// Moves what is lent to the borrowers. Only a pass can tell which versions these are, so this
+    /// checks the bounds: a namespace lends only what it stores, and nothing for free.
+    fn move_loans(&mut self) -> Result<()> {
+        let mut debts = Vec::new();
+        for_each_row(self.view, Family::Meta, &[LOANS], |id, row| {
+            let loans: Loans = stored::decode(row)?;
+            let owed: u64 = loans.debts.values().sum();
+            ensure!(loans.credit_bytes <= owed, "nobody is charged a part of {loans:?}");
+            let row = self.row(LAYER, id)?.context("loans have outlasted their layer")?;
+            let layer: Layer = stored::decode(&row)?;
+
+            let lender = self.namespace_of(layer.collection_id)?.context("a loan has no lender")?;
+            let bytes = self.bytes.entry(Name::parse("namespace", &lender)?).or_default();
+            *bytes = bytes.checked_sub(loans.credit_bytes).context("more is lent than stored")?;
+            debts.extend(loans.debts);
+            Ok(())
+        })?;
+        debts.into_iter().try_for_each(|(namespace, bytes)| self.add(&namespace, bytes))
     }
 
     fn add_changes(&mut self) -> Result<()> {

@@ -8,8 +8,8 @@ use ratoon_model::codec;
 use ratoon_model::limits::{CLONE_DEPTH_MAX, SESSIONS_MAX, TTL_MS_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants, Index,
-    Name, Request, Revision, SessionSequence, SettingsChange, TokenId,
+    Capability, CloneCollection, Code, CollectionName, Command, CreateTag, DeleteRange, Dependants,
+    Index, Name, Request, Revision, SessionSequence, SettingsChange, TokenId,
 };
 
 use super::fields::{collection_in, name_of, revision_in, scope_of, valid};
@@ -208,6 +208,11 @@ impl Reference {
             return Err(Code::NamespaceNotEmpty);
         }
         self.namespaces.remove(name);
+        if Capability::GrantsEndWithNamespace.is_in(self.level) {
+            for client in self.clients.values_mut() {
+                client.grants.namespaces.remove(name);
+            }
+        }
         Ok(Prediction::Done)
     }
 

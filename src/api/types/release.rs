@@ -30,6 +30,10 @@ pub enum Capability {
     TokenParents,
     /// A grant that names a namespace ends with it.
     GrantsEndWithNamespace,
+    /// The old versions that a clone keeps count for its own namespace.
+    ClonesPayForHistory,
+    /// A mirror that a writer feeds has a history of 30 days, even if it is no archive.
+    FedMirrorsKeepHistory,
     /// A version records that an increment wrote it.
     MarkedIncrements,
     /// A step of the time of day hides records from writes as from reads, and never deletes anything.
@@ -45,6 +49,8 @@ impl Capability {
             Capability::Incarnations => 5,
             Capability::TokenParents => 5,
             Capability::GrantsEndWithNamespace => 5,
+            Capability::ClonesPayForHistory => 5,
+            Capability::FedMirrorsKeepHistory => 5,
             Capability::MarkedIncrements => 5,
             Capability::ExpiryByTimeOfDay => 5,
             Capability::CountersInEveryEntry => TEST_LEVEL,

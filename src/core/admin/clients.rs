@@ -9,7 +9,8 @@ use ratoon_access::enrollment::{Attempt, Redemption};
 use ratoon_jobs::host::Host;
 use ratoon_model::proto::internal::v1::UpdateClient;
 use ratoon_model::types::{
-    BearerToken, Code, Command, Consistency, Failure, Grants, Name, RegisteredClient, Validity,
+    BackupCommand, BearerToken, Code, Command, Consistency, Failure, FileCommand, Grants, Name,
+    RegisteredClient, Validity,
 };
 use ratoon_replica::not_ready;
 
@@ -69,6 +70,32 @@ pub async fn authenticate_bearer(
         Err(Failure::new(Code::Unavailable, message))
     })?;
     host.register().bearer(token, host.now())
+}
+
+/// Refuses a command that would give access beyond the life of the caller's access token. Such
+/// access cannot end with the token: a node has joined by then, or a backup has all secrets.
+pub fn refuse_lasting_access(caller: &RegisteredClient, command: &Command) -> Result<(), Failure> {
+    if caller.token_id().is_none() {
+        return Ok(());
+    }
+    let action = match command {
+        Command::CreateClient(_) => "create a client",
+        Command::UpdateClient(update) if update.key.is_some() => "give a client a key",
+        Command::UpdateClient(update) if update.grants.is_some() => "change the grants of a client",
+        Command::UpdateClient(update) if update.disabled == Some(false) => "enable a client",
+        Command::CreateToken(_) => "create a join token",
+        Command::File(file) if matches!(file.kind, Some(FileCommand::SetS3Key(_))) => {
+            "create an S3 key"
+        }
+        Command::Backup(backup) => match &backup.kind {
+            Some(BackupCommand::Set(set)) if !set.key.is_empty() => "set the key of a backup",
+            _ => return Ok(()),
+        },
+        Command::SetRemote(_) => "change a remote",
+        _ => return Ok(()),
+    };
+    let message = format!("an access token cannot {action}, because that would outlast it");
+    Err(Failure::new(Code::PermissionDenied, message).hint("use the profile of an administrator"))
 }
 
 /// Rechecks a denied request after catching up with the leader. Fails with a retryable error if the

@@ -15,8 +15,8 @@ use ratoon_replica::{StateView, refuse_loopback};
 use ratoon_store::cluster::tokens;
 use ratoon_store::read;
 
-use super::issuing_keyring;
 use super::upgrade::ask_release;
+use super::{issuing_keyring, refuse_lasting_access};
 
 /// The lifetime of a join token from `readmit`. It is short, because the machine that has asked for
 /// the token uses it immediately.
@@ -63,6 +63,7 @@ pub async fn create_token(
     session: Option<SessionSequence>,
     token: NewToken,
 ) -> Result<TokenFacts, Failure> {
+    refuse_lasting_access(client, &Command::CreateToken(Default::default()))?;
     commit_token(host, Some(client.principal()), session, token).await
 }
 

@@ -18,7 +18,7 @@ use futures::future::{Either, select};
 pub use certificates::{CertificateCache, issuing_keyring, issuing_time, rotate_authority};
 pub use clients::{
     Credentials, authenticate, authenticate_bearer, confirm_denial, enroll_client,
-    register_administrator,
+    refuse_lasting_access, register_administrator,
 };
 pub use enrollment::{Enrolled, Enrollment, NewToken, TokenFacts, create_token, enroll, readmit};
 pub use node_changes::{change_membership, hand_over, remove_node, successor, transfer_leader};

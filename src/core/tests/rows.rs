@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use bincode::BorrowDecode;
 use data_encoding::HEXLOWER;
-use ratoon_access::tables::Invitation;
+use ratoon_access::tables::{EndedGrant, EndedGrants, Holder, Invitation, TokenParent};
 use ratoon_branches::tables::MergeBase;
 use ratoon_files::tables::{Deleted, Upload};
 use ratoon_locks::tables::{Lock, LockCount};
@@ -178,6 +178,31 @@ fn the_encoding_of_pins_tokens_and_clients_is_stable() {
 fn the_encoding_of_invitations_and_audit_shares_is_stable() {
     golden(&Invitation { permission: "own".into() }, "01036f776e", &mut Vec::new());
     golden(&AuditShare { entries: 2, from: 3 }, "010203", &mut Vec::new());
+}
+
+#[test]
+fn the_encoding_of_token_parents_ended_grants_and_loans_is_stable() {
+    let parent = TokenParent { client: "a".into(), id: [2; 8] };
+    golden(&parent, "0101610202020202020202", &mut Vec::new());
+    let ended =
+        [Holder::Grants, Holder::Invitation, Holder::Token([3; 8])].map(|holder| EndedGrant {
+            namespace: "n".into(),
+            created_index: 1,
+            dropped_index: 2,
+            holder,
+            permission: "own".into(),
+        });
+    golden(
+        &EndedGrants(ended.into()),
+        "0103016e010200036f776e016e010201036f776e016e0102020303030303030303036f776e",
+        &mut Vec::new(),
+    );
+    let loans = Loans {
+        debts: [("a".into(), 2)].into(),
+        credit_bytes: 3,
+        counted: [("b".into(), 4)].into(),
+    };
+    golden(&loans, "01010161020301016204", &mut Vec::new());
 }
 
 #[test]

@@ -14,8 +14,8 @@ use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::permissions::client_not_found;
 use ratoon_store::{read, stored};
 
-use super::tables::ENROLLMENT_TOKENS;
-use super::{access_tokens, enrollment, guests, isolation, s3_keys};
+use super::tables::{ENROLLMENT_TOKENS, Holder};
+use super::{access_tokens, ended_grants, enrollment, guests, isolation, s3_keys};
 
 /// Registers a client. Registering an identical client again succeeds, so a retry is safe.
 pub fn create_client(
@@ -35,7 +35,10 @@ pub fn create_client(
             let message = format!("the cluster has its limit of {CLIENTS_MAX} clients");
             return Err(Failure::new(Code::LimitReached, message).into());
         }
-        None => put_client(tx, client)?,
+        None => {
+            require_administrator_with(tx, &client)?;
+            put_client(tx, client)?;
+        }
     }
     Ok(())
 }
@@ -49,22 +52,41 @@ pub fn update_client(
     disabled: Option<bool>,
 ) -> Result<(), RequestError> {
     let known = tx.state.register.clients.get(name).ok_or_else(|| client_not_found(name))?;
-    let mut client = RegisteredClient::clone(known);
+    let known = known.clone();
+    let mut client = RegisteredClient::clone(&known);
     client.key = key.unwrap_or(client.key);
-    client.grants = grants.unwrap_or(client.grants);
     client.disabled = disabled.unwrap_or(client.disabled);
+    if let Some(grants) = grants {
+        client.grants = grants;
+        // The new list is complete, so no restore may add to it.
+        ended_grants::retain(tx, name, |ended| ended.holder != Holder::Grants)?;
+    }
+    require_administrator_with(tx, &client)?;
+    Ok(replace_client(tx, &known, client)?)
+}
+
+/// Stores the changes of a client, and revokes what they end.
+pub(super) fn replace_client(
+    tx: &mut Transaction<'_>,
+    known: &RegisteredClient,
+    client: RegisteredClient,
+) -> Result<(), StateError> {
+    let name = &known.name;
     // An attacker must not keep access through tokens that were made with the stolen key.
     let has_new_key = client.key != known.key;
     let becomes_disabled = client.disabled && !known.disabled;
     if !client.is_administrator() || has_new_key {
         tokens::revoke_tokens(tx, Some(name))?;
     }
+    if known.grants.admin && !client.grants.admin {
+        access_tokens::remove_tokens_for_others(tx, name)?;
+    }
     put_client(tx, client)?;
     if becomes_disabled {
         isolation::evict_client(tx, name)?;
         ENROLLMENT_TOKENS.delete(tx, name);
     } else if has_new_key {
-        revoke_credentials(tx, name);
+        revoke_credentials(tx, name)?;
     }
     Ok(())
 }
@@ -84,11 +106,16 @@ pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestE
         return Err(client_not_found(name).into());
     }
     require_other_administrator(tx, name)?;
-    // A later client with this name inherits nothing.
+    Ok(remove_client(tx, name)?)
+}
+
+/// Removes all that belongs to a client, so that a later one with this name inherits nothing.
+pub(super) fn remove_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), StateError> {
     isolation::evict_client(tx, name)?;
     idempotency::forget_idempotency_keys(tx, name)?;
     tokens::revoke_tokens(tx, Some(name))?;
     guests::end_invitations_of(tx, name);
+    ended_grants::retain(tx, name, |_| false)?;
     ENROLLMENT_TOKENS.delete(tx, name);
     CLIENTS.delete(tx, name);
     Arc::make_mut(&mut tx.state.register).clients.remove(name);
@@ -96,19 +123,31 @@ pub fn drop_client(tx: &mut Transaction<'_>, name: &Name) -> Result<(), RequestE
 }
 
 /// Revokes all credentials of a client except its key.
-pub(super) fn revoke_credentials(tx: &mut Transaction<'_>, client: &Name) {
-    access_tokens::remove_access_tokens(tx, client, |_| true);
+pub(super) fn revoke_credentials(
+    tx: &mut Transaction<'_>,
+    client: &Name,
+) -> Result<(), StateError> {
+    access_tokens::remove_access_tokens(tx, client, |_| true)?;
     s3_keys::revoke_s3_key(tx, client);
+    Ok(())
 }
 
-fn put_client(tx: &mut Transaction<'_>, client: RegisteredClient) -> Result<(), RequestError> {
-    if !client.is_administrator() {
-        require_other_administrator(tx, &client.name)?;
-    }
+pub(super) fn put_client(
+    tx: &mut Transaction<'_>,
+    client: RegisteredClient,
+) -> Result<(), StateError> {
     let expected_absence_ms = read::expected_absence_ms(tx, client.name.as_str())?;
     CLIENTS.put(tx, &client.name, &stored::Client { expected_absence_ms, ..(&client).into() });
     Arc::make_mut(&mut tx.state.register).clients.insert(client.name.clone(), Arc::new(client));
     Ok(())
+}
+
+/// Fails unless the cluster has an administrator once this client is stored.
+fn require_administrator_with(
+    tx: &Transaction<'_>,
+    client: &RegisteredClient,
+) -> Result<(), Failure> {
+    if client.is_administrator() { Ok(()) } else { require_other_administrator(tx, &client.name) }
 }
 
 /// Fails if no other client is an administrator: only administrators can change clients.

@@ -1,14 +1,15 @@
 //! Guests: the clients that the creator of a cloned namespace has *invited* to use it.
 //!
-//! An invitation belongs to the clone and is deleted with it. It is not part of the guest's grants,
-//! so it does not count toward their limit, and replacing them does not affect it. The row of the
-//! namespace lists its guests, and each invitation has a row under the name of its guest.
+//! An invitation belongs to the clone and ends with it (`ended_grants.rs`). It is not part of the
+//! guest's grants, so it does not count toward their limit, and replacing them does not affect it.
+//! The row of the namespace lists its guests, and each invitation has a row under the name of its
+//! guest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ratoon_model::kv::View;
-use ratoon_model::types::{Invitations, Name, Permission};
+use ratoon_model::types::{Invitations, Name, Permission, RegisteredClient};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::stored::Namespace;
@@ -16,7 +17,7 @@ use ratoon_store::tables::NAMESPACES;
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::permissions::client_not_found;
 
-use crate::tables::{INVITATIONS, Invitation};
+use crate::tables::{INVITATIONS, Invitation, stored_name, stored_permission};
 
 type ByGuest = BTreeMap<Name, Arc<Invitations>>;
 
@@ -24,7 +25,8 @@ pub fn load(view: &dyn View) -> Result<ByGuest, StateError> {
     let mut all = ByGuest::new();
     for row in INVITATIONS.scan().rows(view) {
         let ((guest, namespace), row) = row?;
-        Arc::make_mut(all.entry(guest).or_default()).insert(namespace, permission_of(&row)?);
+        Arc::make_mut(all.entry(guest).or_default())
+            .insert(namespace, stored_permission(&row.permission)?);
     }
     Ok(all)
 }
@@ -36,14 +38,8 @@ pub fn invitations_of(
 ) -> impl Iterator<Item = Result<(Name, Permission), StateError>> {
     INVITATIONS.with_prefix(guest).rows(view).map(|row| {
         let ((_, namespace), row) = row?;
-        Ok((namespace, permission_of(&row)?))
+        Ok((namespace, stored_permission(&row.permission)?))
     })
-}
-
-fn permission_of(row: &Invitation) -> Result<Permission, StateError> {
-    row.permission
-        .parse()
-        .map_err(|failure| StateError::corrupt(format!("an invitation: {failure}")))
 }
 
 /// Gives clients permissions in a new namespace until it is dropped.
@@ -75,6 +71,24 @@ pub fn invite(
     Ok(())
 }
 
+/// Invites a guest again, to a namespace that was restored. As in `invite`, an administrator's
+/// explicit grant goes first.
+pub(crate) fn invite_again(
+    tx: &mut Transaction<'_>,
+    guest: &RegisteredClient,
+    namespace: &Name,
+    permission: Permission,
+) -> Result<(), StateError> {
+    if guest.grants.namespaces.contains_key(namespace) {
+        return Ok(());
+    }
+    let mut row = NAMESPACES.require(tx, namespace)?;
+    row.guests.push(guest.name.to_string());
+    NAMESPACES.put(tx, namespace, &row);
+    put_invitation(tx, &guest.name, namespace, permission);
+    Ok(())
+}
+
 pub fn end_invitations_of(tx: &mut Transaction<'_>, guest: &Name) {
     let all = tx.state.register.invitations.get(guest).cloned().unwrap_or_default();
     all.keys().for_each(|namespace| end_invitation(tx, guest, namespace));
@@ -92,7 +106,7 @@ fn put_invitation(
     Arc::make_mut(own).insert(namespace.clone(), permission);
 }
 
-fn end_invitation(tx: &mut Transaction<'_>, guest: &Name, namespace: &Name) {
+pub(crate) fn end_invitation(tx: &mut Transaction<'_>, guest: &Name, namespace: &Name) {
     let key = (guest.clone(), namespace.clone());
     INVITATIONS.delete(tx, &key);
     let all = invitations_mut(tx);
@@ -114,9 +128,7 @@ pub fn dismiss_guests(
     row: &Namespace,
 ) -> Result<(), StateError> {
     for guest in &row.guests {
-        let guest = Name::parse("client", guest)
-            .map_err(|failure| StateError::corrupt(format!("a guest: {failure}")))?;
-        end_invitation(tx, &guest, namespace);
+        end_invitation(tx, &stored_name(guest)?, namespace);
     }
     Ok(())
 }

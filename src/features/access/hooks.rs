@@ -1,4 +1,4 @@
-//! Ends the invitations of a dropped namespace, and the S3 keys of a revoked authority.
+//! Ends the grants of a dropped namespace, and the S3 keys of a revoked authority.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use ratoon_store::table::AnyTable;
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::hooks::{Event, Feature};
 
-use super::{access_tokens, guests, s3_keys};
+use super::{access_tokens, ended_grants, guests, s3_keys};
 
 pub struct Hooks;
 
@@ -20,7 +20,11 @@ impl Feature for Hooks {
 
     fn react(&self, tx: &mut Transaction<'_>, event: Event<'_>) -> Result<(), StateError> {
         match event {
-            Event::NamespaceDropped(name, row) => guests::dismiss_guests(tx, name, row),
+            Event::NamespaceDropped(name, row) => {
+                ended_grants::end_grants(tx, name, row)?;
+                guests::dismiss_guests(tx, name, row)
+            }
+            Event::NamespaceRestored(name, index) => ended_grants::return_grants(tx, name, index),
             Event::AuthorityRevoked => {
                 s3_keys::revoke_all_s3_keys(tx);
                 Ok(())
@@ -28,7 +32,7 @@ impl Feature for Hooks {
             // The old cluster may still run, and its bearers have no business in the new one.
             Event::EpochBegun(epoch) if epoch.is_new_cluster => {
                 for client in tx.state.register.clone().clients.keys() {
-                    access_tokens::remove_access_tokens(tx, client, |_| true);
+                    access_tokens::remove_access_tokens(tx, client, |_| true)?;
                 }
                 Ok(())
             }

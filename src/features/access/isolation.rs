@@ -12,7 +12,8 @@
 //! | uploads | none | once they are idle | they become idle |
 //!
 //! None of these has a limit for the whole cluster, because a few clients could use that up. Clones
-//! and ordinary tags need `own`, whose holders are trusted with the cluster's shared limits.
+//! and ordinary tags need `own`, whose holders are trusted with the cluster's shared limits. A clone
+//! needs only `read` on its source, so it pays for what it keeps there (`store/gc/loans.rs`).
 
 use ratoon_model::types::Name;
 use ratoon_store::error::StateError;
@@ -28,6 +29,5 @@ pub fn evict_client(tx: &mut Transaction<'_>, client: &Name) -> Result<(), State
     temporary_tags::remove_temporary_tags_of(tx, client)?;
     hooks::announce(tx, Event::ClientEvicted(client))?;
     sessions::end_sessions_of(tx, client);
-    clients::revoke_credentials(tx, client);
-    Ok(())
+    clients::revoke_credentials(tx, client)
 }

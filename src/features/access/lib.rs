@@ -3,10 +3,12 @@
 pub mod access_tokens;
 pub(crate) mod clients;
 pub mod commands;
+pub(crate) mod ended_grants;
 pub mod enrollment;
 pub mod guests;
 pub mod hooks;
 pub(crate) mod isolation;
+pub mod revocations;
 pub mod s3_keys;
 pub mod tables;
 

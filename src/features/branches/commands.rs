@@ -129,7 +129,8 @@ pub fn revert(request: v1::RevertRequest) -> Planned<v1::MergeResponse> {
 }
 
 pub fn restore(request: v1::RestoreRequest) -> Planned<v1::MergeResponse> {
-    let v1::RestoreRequest { scope, revision, start, end, source, step_rows, note, .. } = request;
+    let v1::RestoreRequest { scope, revision, start, end, source, note, .. } = request;
+    let v1::RestoreRequest { backup_index, step_rows, .. } = request;
     let source = (!source.is_empty()).then(|| source.parse()).transpose()?;
     let bounds = bounds_from(start, end)?;
     let restore = Restore::new(scope.parse()?, revision_from(revision)?, source, bounds)?;
@@ -148,7 +149,7 @@ pub fn restore(request: v1::RestoreRequest) -> Planned<v1::MergeResponse> {
         .stores_data()
         .metered()
         .audit(Audit::data("restore", object).within(&scope.namespace))
-        .call(move |tx| undo::restore(tx, restore, note, step_rows)))
+        .call(move |tx| undo::restore(tx, restore, backup_index, note, step_rows)))
 }
 
 pub fn advance_merge(step: AdvanceMerge) -> Planned<()> {

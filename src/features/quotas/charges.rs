@@ -3,6 +3,7 @@
 //! | row | costs | is charged to |
 //! |---|---|---|
 //! | a layer | its versions with their files (visible, staged or old), and its change log | its `owner` |
+//! | the loans of a layer (`store/gc/loans.rs`) | the old versions that only foreign clones keep | their namespaces, instead of its `owner` |
 //! | metadata (`metadata.rs`) | its size | the `owner` of its collection |
 //! | a row of a feature | what its table declares | whom its table names |
 //!
@@ -17,10 +18,10 @@ use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::types::{CollectionId, CollectionName, Name};
 use ratoon_store::catalog::owner;
 use ratoon_store::error::StateError;
-use ratoon_store::sizes::{layers, version_bytes};
+use ratoon_store::sizes::{credit_bytes, layers, version_bytes};
 use ratoon_store::stored::{Charge, Layer};
 use ratoon_store::table::{AnyTable, Charges};
-use ratoon_store::tables::{DESCRIPTORS, INCOMING, LAYERS, LOG, RANGES, TAGS};
+use ratoon_store::tables::{DESCRIPTORS, INCOMING, LAYERS, LOANS, LOG, RANGES, TAGS};
 use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::overlay::Overlay;
 
@@ -110,8 +111,9 @@ fn of_collection(
     owner: &CollectionName,
 ) -> Result<Charge, StateError> {
     let mut charge = metadata::of_collection(view, id)?;
-    for layer in layers(view, id)? {
+    for (id, layer) in layers(view, id)? {
         charge += of_layer(&layer, owner);
+        charge.stored_bytes -= i128::from(credit_bytes(view, id)?);
     }
     Ok(charge)
 }
@@ -189,8 +191,23 @@ impl Touched<'_> {
                 Some(table) => charges.extend(table.charges(key, &value)?),
                 None => charges.extend(self.charge_of_collection(view, *family, key, &value)?),
             }
+            if LOANS.has_key(*family, key) {
+                charges.extend(self.credit(view, key)?);
+            }
         }
         Ok(charges)
+    }
+
+    /// What the loans with this key take from the charge of the lender.
+    fn credit(
+        &mut self,
+        view: &dyn View,
+        key: &[u8],
+    ) -> Result<Option<(Name, Charge)>, StateError> {
+        let Some(id) = LOANS.decode_key(key) else { return Ok(None) };
+        let stored_bytes = -i128::from(credit_bytes(view, id)?);
+        let owner = self.owner_unless_moved(view, LAYERS.require(view, &id)?.collection_id)?;
+        Ok(owner.map(|it| (it.namespace.clone(), Charge { stored_bytes, ..Charge::default() })))
     }
 
     /// What one row of `OF_COLLECTIONS` costs.

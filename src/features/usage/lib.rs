@@ -185,7 +185,7 @@ fn rows_of_layer(view: &dyn View, id: LayerId, layer: &Layer) -> Result<UsedByte
     Ok(UsedBytes {
         record_bytes,
         history_bytes: versions_bytes - record_bytes + changes_bytes,
-        charged_bytes: Some(sizes::layer_bytes(layer)),
+        charged_bytes: Some(sizes::charged_bytes(view, id, layer)?),
         ..UsedBytes::default()
     })
 }
@@ -243,6 +243,13 @@ fn by_namespace(
     for (name, uploads) in ratoon_files::uploads_by_namespace(view)? {
         if is_listed(&name) {
             sums.insert(name, charged(ratoon_quotas::clamped(uploads.total())));
+        }
+    }
+    for row in tables::LOANS.scan().rows(view) {
+        let (id, loans) = row?;
+        for (name, debt) in tables::debts(id, loans).into_iter().filter(|(name, _)| is_listed(name))
+        {
+            add(sums.entry(name).or_default(), &charged(ratoon_quotas::clamped(debt.total())));
         }
     }
     for part in parts {

@@ -20,6 +20,11 @@ fn own_or_named(caller: &types::RegisteredClient, name: &str) -> Result<types::N
     if name.is_empty() { Ok(caller.name.clone()) } else { Ok(client_from(name)?) }
 }
 
+/// The restriction of an access token. An empty list would mean that it has none.
+fn listed_grants(grants: &Grants) -> Vec<String> {
+    if *grants == Grants::default() { vec![grants.to_string()] } else { grants.to_texts() }
+}
+
 /// The key that an administrator gives to a client, or the enrollment token that stands in for it.
 struct NewKey {
     hash: Bytes,
@@ -145,7 +150,7 @@ impl Clients for Services {
                 let listed = tokens.iter().map(|token| AccessToken {
                     id: TokenId::of(&token.hash).to_string(),
                     expires_unix_ms: token.expires.unix.as_millis(),
-                    grants: token.restriction.as_deref().map(Grants::to_texts).unwrap_or_default(),
+                    grants: token.restriction.as_deref().map(listed_grants).unwrap_or_default(),
                 });
                 Ok(ListAccessTokensResponse { tokens: listed.collect() })
             })

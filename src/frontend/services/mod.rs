@@ -20,8 +20,8 @@ mod snapshots;
 mod watch;
 
 use ratoon_api::rpc::WriteRequest;
-use ratoon_core::FEATURES;
 use ratoon_core::store::commands::Admitted;
+use ratoon_core::{FEATURES, admin};
 use ratoon_model::proto::v1::SessionSequence;
 use ratoon_model::proto::{invalid, session_from};
 use ratoon_model::types::{Capability, Code, Command, Consistency, Failure, Index, Request};
@@ -95,6 +95,7 @@ impl Services {
             );
         }
 
+        admin::refuse_lasting_access(caller, &command)?;
         let Admitted { command, stores_data } = FEATURES.admit(command, caller)?;
         let request = Request { session, client: Some(caller.principal()), command };
         self.handle.propose(request, stores_data).await

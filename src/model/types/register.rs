@@ -95,7 +95,9 @@ impl Register {
         match &caller.credential {
             Credential::Key => client.require_key(&caller.key)?,
             Credential::Token(token) => {
-                self.valid_token(&caller.name, &token.hash, now)?;
+                if self.valid_token(&caller.name, &token.hash, now)? != token {
+                    return Err(grants_changed(caller));
+                }
             }
             Credential::S3Key(hash) if self.s3_key_of(client) == Some(hash) => {}
             Credential::S3Key(_) => return Err(client.unauthenticated("no longer has this S3 key")),

@@ -24,7 +24,7 @@ use ratoon_model::types::{Code, Failure, LostTime, Revision};
 use serde_json::json;
 
 use crate::config::Config;
-use crate::service::{BackupReader, FirstBackup, InitOptions, Losses, Succession};
+use crate::service::{BackupReader, FirstBackup, InitOptions, KeptRevocations, Losses, Succession};
 
 /// The backup that the flags name. Fails, with its URL, if the key cannot be read.
 pub fn first_backup(flags: &BootstrapFlags) -> Result<Option<FirstBackup>, (&str, CliError)> {
@@ -101,7 +101,7 @@ pub async fn restore_cluster(
     node: (&Config, &InitOptions),
     arguments: &InitArguments,
     succession: Succession,
-) -> Result<Option<(Restored, LostTime)>, CliError> {
+) -> Result<Option<(Restored, LostTime, KeptRevocations)>, CliError> {
     let BootstrapFlags { from: Some(url), key_file: Some(key_file) } = &arguments.backup else {
         return Ok(None);
     };
@@ -111,9 +111,9 @@ pub async fn restore_cluster(
     reader.allows_missing = arguments.allow_missing;
     let manifest = context.waiting().for_answer(url, reader.manifest()).await?;
     let mut plan = plan_at(&reader, &manifest, arguments.at.clone()).await?;
-    let (losses, lost_time) =
+    let (losses, lost_time, kept) =
         reader.restore_cluster((manifest, &mut plan), node, succession).await?;
-    Ok(Some((Restored { point: plan.point, losses }, lost_time)))
+    Ok(Some((Restored { point: plan.point, losses }, lost_time, kept)))
 }
 
 /// Runs `work` on the state of a restore point, and then deletes that state. With `allows_missing`,

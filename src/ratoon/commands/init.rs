@@ -1,12 +1,13 @@
 //! `init`: creates a cluster of one node, or a new node of an existing cluster.
 
+use ratoon_model::types::Index;
 use serde_json::json;
 
 use super::backups::{Restored, restore_cluster};
 use super::losses::{losses_json, losses_text};
 use super::lost_time::{lost_time_json, lost_time_text};
 use super::{join, settings};
-use crate::service::{self, Succession};
+use crate::service::{self, KeptRevocations, Succession};
 use ratoon_cli::context::Context;
 use ratoon_cli::failure::CliError;
 use ratoon_cli::node_commands::{InitArguments, JoinFlags};
@@ -31,8 +32,8 @@ pub fn next_steps(succession: Succession, administrators: &[String]) -> String {
         Succession::TakeOver { .. } => AFTER_TAKE_OVER,
     };
     format!(
-        "{steps}\n\nwarning: clients and keys that were disabled or revoked in the lost time work \
-         again: check `ratoon client list`\n  administrators  {}",
+        "{steps}\n\nwarning: a revocation that no backup or surviving node has seen is lost: \
+         check `ratoon client list`\n  administrators  {}",
         administrators.join(", ")
     )
 }
@@ -84,10 +85,16 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         format!("created cluster {cluster} with node {node}")
     };
     let mut steps = String::new();
-    if let Some((Restored { point, losses }, lost_time)) = restored {
+    if let Some((Restored { point, losses }, lost_time, kept)) = restored {
         let administrators = service::administrators(&config)?;
         steps = next_steps(succession, &administrators) + &lost_time_text(&lost_time);
         document["lost_time"] = lost_time_json(&lost_time);
+        document["revocations"] = json!({
+            "index": kept.index,
+            "unreadable_index": kept.unreadable_index,
+            "keyless_clients": Vec::from_iter(kept.keyless_clients.iter().map(|it| it.as_str())),
+            "old_profile_path": kept.old_profile.as_ref().map(|path| path.display().to_string()),
+        });
         document["administrators"] = json!(administrators);
         document["restored"] = json!({"index": point.index, "unix_ms": point.unix_ms, "missing": losses_json(&losses)});
         done += &format!(
@@ -95,6 +102,7 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
             ratoon_cli::describe::revision(point.index, point.unix_ms),
             losses_text(&losses),
         );
+        done += &revocations_text(&kept, point.index);
     }
     let profile = match profile_path {
         Some(path) => format!("{} ({path})", context.global.profile),
@@ -104,6 +112,23 @@ pub async fn run(context: &Context, arguments: InitArguments) -> Result<(), CliE
         "{done}\n  data     {data}\n  profile  {profile}\n\nstart the node:\n\n  {next}{steps}"
     );
     context.output.result(document, &text)
+}
+
+fn revocations_text(kept: &KeptRevocations, restored: Index) -> String {
+    let mut text = String::new();
+    if kept.index > restored || kept.unreadable_index.is_some() {
+        text += &format!("\n  access   without what was revoked up to index {}", kept.index);
+    }
+    if let Some(index) = kept.unreadable_index {
+        text += &format!("; the later points up to index {index} cannot be read");
+    }
+    for client in &kept.keyless_clients {
+        text += &format!("\n  no key   {client}: run `ratoon client renew {client}`");
+    }
+    if let Some(path) = &kept.old_profile {
+        text += &format!("\n  moved    your earlier profile to {}", path.display());
+    }
+    text
 }
 
 /// Quotes `text` for a shell.

@@ -58,8 +58,10 @@ pub async fn run(
     let key = read_key(&part.backup.key_file)?;
     // A refusal waits until the copy is complete, so that the same command can continue with it.
     let mut tags_checked = Ok(());
+    let mut cluster = None;
     let with_tags = restore.options.bounds == KeyBounds::default();
     let push = async |plan: &backups::Restore, view: Arc<dyn View>, bar: &Progress| {
+        cluster = Some(read::cluster(&*view)?.0.to_string());
         let names = collections_in(&*view, &part, &key).await?;
         let namespace = staging.open(plan.point.index, &restore.target.namespace).await?;
         let remote = Arc::new(ClientRemote::of(namespace.clone(), client.clone(), reports.clone()));
@@ -87,6 +89,13 @@ pub async fn run(
     let namespace = staging.name(point.index)?;
     keep_lost_files(&client, &losses.files, &restore.target, &namespace).await?;
     restore.options.source = Some(Scope { namespace: namespace.clone(), ..part.scope.clone() });
+    // Only an administrator brings grants back, so it does not matter that others get no status.
+    if part.scope.namespace == restore.target.namespace
+        && let Ok(status) = client.status(true).await
+        && cluster == Some(status.cluster_id)
+    {
+        restore.options.backup_index = point.index;
+    }
     let document = json!({"backup_index": point.index, "backup_unix_ms": point.unix_ms, "missing": losses_json(&losses)});
     let applied = async {
         tags_checked?;

@@ -11,6 +11,7 @@ mod profile;
 mod recover;
 mod replace;
 mod restore;
+mod revocations;
 mod succession;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
@@ -35,6 +36,7 @@ pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
 pub use self::replace::{Replaced, replace};
 pub use self::restore::{BackupReader, FirstBackup, Losses};
+pub use self::revocations::KeptRevocations;
 pub use self::succession::{Succession, administrators, adopt_profile, lost_time};
 use ratoon_api::fault::{self, Point};
 use ratoon_client::{Client, ClientOptions, Profile};

@@ -43,7 +43,7 @@ use slog::{Discard, Logger, info, o};
 
 use super::failure::{of_net, of_storage};
 use super::succession::{Inherited, Predecessor, Succession};
-use super::{InitOptions, open_data, storage_options};
+use super::{InitOptions, KeptRevocations, open_data, storage_options};
 use crate::config::Config;
 
 /// How many packs are downloaded concurrently.
@@ -368,7 +368,7 @@ impl<'a> BackupReader<'a> {
         (manifest, plan): (BackupManifest, &mut Restore),
         (config, options): (&Config, &InitOptions),
         succession: Succession,
-    ) -> Result<(Losses, LostTime), Failure> {
+    ) -> Result<(Losses, LostTime, KeptRevocations), Failure> {
         if config.data.join("identity").exists() {
             let message = format!("{} contains a node", config.data.display());
             return Err(
@@ -376,10 +376,17 @@ impl<'a> BackupReader<'a> {
             );
         }
         let mut losses = Losses::default();
+        let mut kept = KeptRevocations::default();
+        let predecessor = predecessor(manifest.clone())?;
         let inherit = async |data: &DataDir, cluster| {
             let generation = data.next_generation().map_err(of_storage)?;
             let options = storage_options(config);
-            let db = self.state(plan, &data.generation(generation), &options).await?;
+            let directory = data.generation(generation);
+            let place = (directory.as_path(), &options);
+            kept = KeptRevocations::find(self, manifest, plan.wanted.index, place).await?;
+            let db = self.state(plan, &directory, &options).await?;
+            kept.impose(&db)?;
+
             let mode = match succession {
                 Succession::NewCluster { keeps_stores: false } => StorePacks::Download,
                 _ => StorePacks::CopyFor(cluster),
@@ -388,9 +395,13 @@ impl<'a> BackupReader<'a> {
             losses = self.losses(plan, &*db.view(), &lost_packs)?;
             Ok(Inherited { generation, db, tail: Tail::default(), lost_packs })
         };
-        let lost_time =
-            predecessor(manifest)?.continue_in((config, options), succession, inherit).await?;
-        Ok((losses, lost_time))
+        let lost_time = predecessor.continue_in((config, options), succession, inherit).await?;
+        match succession {
+            Succession::TakeOver { .. } => kept.free_profile(options)?,
+            // It has a new administrator, and all other clients need a new profile anyway.
+            Succession::NewCluster { .. } => kept.keyless_clients.clear(),
+        }
+        Ok((losses, lost_time, kept))
     }
 
     /// Downloads the first state of an enrolled node into `DataDir::staged_state`, and its packs. After a failure,

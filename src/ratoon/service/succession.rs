@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ratoon_client::Profile;
 use ratoon_core::FEATURES;
+use ratoon_core::features::access::revocations::NO_KEY;
 use ratoon_core::features::recovery::epochs::{self, ClusterIdentity, NewEpoch, Tail};
 use ratoon_core::features::recovery::{self, lost_time};
 use ratoon_core::store::{Genesis, StateError, read};
@@ -181,7 +182,7 @@ pub fn administrators(config: &Config) -> Result<Vec<String>, Failure> {
     let state = read_state(&config.data, &storage_options(config)).map_err(of_storage)?;
     let Some(state) = state else { return Ok(Vec::new()) };
     let clients = read::clients(&*state.view())?;
-    let administrators = clients.iter().filter(|client| client.is_administrator());
+    let administrators = clients.iter().filter(|it| it.is_administrator() && it.key != NO_KEY);
     Ok(administrators.map(|client| client.name.to_string()).collect())
 }
 

@@ -219,9 +219,23 @@ fn make_clone(
     target: &CollectionName,
     change: &SettingsChange,
 ) -> Result<CollectionId, RequestError> {
+    require_no_debt(tx, source, &target.namespace)?;
     let source_layer = tx.descriptor(source.collection_id)?.layer;
     let settings = updated_settings(tx.layer(source_layer)?.settings, change);
     create_over(tx, source, target, settings, Some(source.origin()))
+}
+
+/// Fails if a namespace is over its quota, and the clone would keep the versions of another one.
+/// Nothing else bounds what it borrows; see `gc/loans.rs`.
+fn require_no_debt(
+    tx: &Transaction<'_>,
+    source: &Source,
+    namespace: &Name,
+) -> Result<(), RequestError> {
+    if source.name.namespace == *namespace || !tx.state.has(Capability::ClonesPayForHistory) {
+        return Ok(());
+    }
+    hooks::check(tx, Proposal::Grow { namespace, bytes: 0 })
 }
 
 /// Adds a collection of another namespace to a namespace, which may have been dropped since the

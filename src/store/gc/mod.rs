@@ -6,6 +6,7 @@
 //! indexes are readable.
 
 pub mod expired;
+pub(crate) mod loans;
 pub mod rules;
 
 use std::cmp::Reverse;
@@ -13,10 +14,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use loans::Keepers;
 use ratoon_model::kv::{Family, View};
 use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX};
 use ratoon_model::types::{
-    ClusterTime, Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime,
+    Capability, ClusterTime, Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime,
 };
 use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
 
@@ -31,7 +33,7 @@ use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
-use super::sizes::type_charge;
+use super::sizes::{layer_bytes, type_charge};
 use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
 use super::table::Writer;
 use super::transaction::Transaction;
@@ -43,7 +45,7 @@ use super::write::earliest;
 use super::{deadlines, layers};
 use crate::key::UserKey;
 use crate::table::KeyRange;
-use crate::tables::{self, DESCRIPTORS, DROPPED, LAYERS, RANGES, RETENTIONS, TAGS, TIMES};
+use crate::tables::{self, DESCRIPTORS, DROPPED, LAYERS, LOANS, RANGES, RETENTIONS, TAGS, TIMES};
 use crate::transaction::hooks::{self, Event, Holds};
 
 /// The maximum number of changes that one entry trims: the planner's step, plus the rest of the
@@ -65,9 +67,13 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     let Some(mut layer) = LAYERS.get(tx, &id)? else {
         return Ok(nothing);
     };
+    let mut loans = LOANS.get(tx, &id)?.unwrap_or_default();
     let mut pass = match layer.pass.take() {
         Some(pass) if pass.next_key == purge.from[..] => pass,
-        None if purge.from.is_empty() => begin_pass(tx, id, &mut layer)?,
+        None if purge.from.is_empty() => {
+            loans.counted.clear();
+            begin_pass(tx, id, &mut layer)?
+        }
         Some(_) | None => return Ok(nothing),
     };
     pass.met_staging |= layer.staging.is_some();
@@ -80,9 +86,21 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     let decisions = if pass.everything {
         keys.iter().map(|key| vec![GcDecision::Delete; key.versions.len()]).collect()
     } else {
-        decide(tx, &keys, id, &layer, &deletions)?
+        decide(tx, &keys, id, &layer, &deletions, retained_commits(tx, id)?)?
     };
 
+    // Find out which of the retained versions are kept only for other namespaces.
+    if tx.state.has(Capability::ClonesPayForHistory)
+        && decisions.iter().flatten().any(|decision| *decision == GcDecision::Pinned)
+    {
+        let keepers = Keepers::of(tx, id, &layer)?;
+        if !keepers.foreign.is_empty() {
+            let own_decisions = decide(tx, &keys, id, &layer, &deletions, keepers.own.clone())?;
+            keepers.count(&mut loans, &keys, &decisions, &own_decisions);
+        }
+    }
+
+    let bytes_before = layer_bytes(&layer);
     let mut removed = Removed::default();
     let horizon = for_all_readers(tx, id, &layer, layer.gc_horizon)?;
     let oldest = (id, horizon.time);
@@ -102,6 +120,7 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
 
     let has_ended =
         purge.to.is_empty() && !(pass.everything && first_to_trim(tx, id, &layer)?.is_some());
+    loans::put_loans(tx, id, loans, bytes_before - layer_bytes(&layer), has_ended)?;
     if !has_ended {
         pass.next_above = next_above(purge, keys.last(), pass.next_above);
         pass.next_key = purge.to.to_vec();
@@ -141,10 +160,11 @@ fn decide(
     id: LayerId,
     layer: &Layer,
     deletions: &[RangeDeletion],
+    retained: Vec<Commit>,
 ) -> Result<Vec<Vec<GcDecision>>, StateError> {
     let rules = GcRules {
         horizon: for_all_readers(tx, id, layer, layer.gc_horizon)?,
-        retained: retained_commits(tx, id)?,
+        retained,
         // A restore stages rows in the layer of a dropped collection.
         closed_at: if layer.staging.is_some() { None } else { layer.closed_at },
         copies_to: layer.copies_to(),

@@ -12,8 +12,8 @@ use std::time::Duration;
 use ratoon_model::limits::{KIB, RETENTIONS_PER_LAYER_MAX};
 use ratoon_model::proto::v1;
 use ratoon_model::types::{
-    Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name, Note, Revision,
-    Scope,
+    Capability, Code, CollectionId, CollectionName, CommitTime, Failure, Index, LayerId, Name,
+    Note, Permission, Revision, Scope,
 };
 
 use super::temporary_tags;
@@ -22,12 +22,15 @@ use crate::deadlines::{self, deadline_of};
 use crate::error::{RequestError, StateError, decrement};
 use crate::key::{Expiring, RetainedBy};
 use crate::read::read_view::{ReadView, index_of, namespace_tags, readable_at, resolve, tag_row};
-use crate::stored::{Commit, LayerRef, Retention, Tag};
+use crate::stored::{Commit, Layer, LayerRef, Retention, Tag};
 use crate::tables::{LAYERS, RETENTIONS, TAGS};
 use crate::transaction::{Transaction, permissions};
 
 /// The work of tagging one collection, without the note.
 const TAG_COST_BYTES: usize = 4 * KIB;
+/// The references of a layer that are reserved for its owners, so that the clones of readers cannot
+/// keep them from tagging and cloning.
+const RETENTIONS_OF_OWNERS: u64 = RETENTIONS_PER_LAYER_MAX / 10;
 
 /// Adds a retention reference; returns the commit time of the index.
 pub fn retain(
@@ -50,15 +53,27 @@ pub fn retain(
             }
         },
     };
-    if is_counted(&owner) && row.retentions >= RETENTIONS_PER_LAYER_MAX {
-        let message =
-            format!("{name} has reached its limit of {RETENTIONS_PER_LAYER_MAX} clones and tags");
+    let limit = retentions_max(tx, &row)?;
+    if is_counted(&owner) && row.retentions >= limit {
+        let message = format!("{name} has reached its limit of {limit} clones and tags");
         return Err(Failure::new(Code::LimitReached, message)
             .hint("drop some that are no longer needed")
             .into());
     }
     retain_readable(tx, layer, Commit { index, time }, owner)?;
     Ok(time)
+}
+
+/// The number of references up to which the client of this entry may add one to a layer.
+fn retentions_max(tx: &Transaction<'_>, layer: &Layer) -> Result<u64, StateError> {
+    if let Some(client) = &tx.client
+        && tx.state.has(Capability::ClonesPayForHistory)
+        && let Some(owner) = catalog::owner(tx, layer.collection_id)?
+        && !client.has(&owner.namespace, Permission::Own)
+    {
+        return Ok(RETENTIONS_PER_LAYER_MAX - RETENTIONS_OF_OWNERS);
+    }
+    Ok(RETENTIONS_PER_LAYER_MAX)
 }
 
 /// Adds a retention reference at a commit that the caller knows to be readable.

@@ -1,5 +1,7 @@
 //! Rows of layers, and of the versions in them.
 
+use std::collections::BTreeMap;
+
 use bincode::{BorrowDecode, Encode};
 use ratoon_model::types::{ClusterTime, CollectionId, LayerId, RunningTime};
 
@@ -184,6 +186,18 @@ pub struct Pass {
     pub deferred: u64,
     /// Superseded versions kept so far because of a retention reference.
     pub retained: u64,
+}
+
+/// What the old versions of a layer cost other namespaces; the layer id is the key. See
+/// `gc/loans.rs`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct Loans {
+    /// The bytes that each namespace is charged, as the last pass has counted them.
+    pub debts: BTreeMap<String, u64>,
+    /// The bytes that the layer's own namespace is not charged.
+    pub credit_bytes: u64,
+    /// The debts that the running pass has counted so far.
+    pub counted: BTreeMap<String, u64>,
 }
 
 /// One version of one record; layer, key and index are the key.

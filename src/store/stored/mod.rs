@@ -39,6 +39,7 @@ ratoon_model::formats! {
     CollectionEntry = "collection row", 5;
     Descriptor = "descriptor row", 3;
     Layer = "layer row", 9;
+    Loans = "loans row", 1;
     Retention = "retention row", 2;
     Tag = "tag row", 3;
     AtIndex = "index row", 1;

@@ -57,6 +57,9 @@ pub enum Event<'a> {
         source_index: Index,
     },
     NamespaceDropped(&'a Name, &'a Namespace),
+    /// A dropped namespace was created again, for the content that it had at this index. The feature
+    /// `branches` announces it.
+    NamespaceRestored(&'a Name, Index),
     /// A collection leaves its name. `to` is `None` for a drop, and for a rename by a merge. The
     /// renames of a mirror are not announced, so key your rows by the id of the collection.
     CollectionMoved {

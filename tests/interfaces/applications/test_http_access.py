@@ -125,6 +125,25 @@ def test_a_restricted_token_creates_none_that_permits_more(ratoon_cluster, db, i
         assert caller.post("Clients/CreateAccessToken", {"ttl_ms": 60_000} | wider).failure == (403, "permission_denied"), wider
 
 
+def test_nothing_that_a_token_has_made_outlasts_its_revocation(ratoon_cluster):
+    name, parent = new_client(ratoon_cluster, "admin")
+    other, _ = new_client(ratoon_cluster, "default=read")
+    token = {"secret": bytes(32), "ttl_ms": 60_000}
+    for method, request in [
+        ("Clients/CreateClient", {"name": f"{name}-2", "token": token}),
+        ("Clients/UpdateClient", {"name": other, "token": token}),
+        ("Clients/UpdateClient", {"name": other, "grants": {"grants": ["admin"]}}),
+        ("Cluster/CreateToken", {}),
+        ("Files/CreateS3Key", {"client": name}),
+    ]:
+        assert parent.post(method, request).failure == (403, "permission_denied"), method
+
+    child = Http(parent.url, parent.rpc("Clients/CreateAccessToken", client=other, ttl_ms=600_000)["token"])
+    grandchild = Http(parent.url, child.rpc("Clients/CreateAccessToken", ttl_ms=300_000)["token"])
+    parent.rpc("Clients/RevokeAccessToken")
+    assert [caller("GET /v1/records/default/demo").status for caller in (child, grandchild)] == [401, 401]
+
+
 def test_an_empty_revocation_revokes_only_the_token_of_its_request(ratoon_cluster):
     _, parent = new_client(ratoon_cluster, "default=read")
     child = Http(parent.url, parent.rpc("Clients/CreateAccessToken", ttl_ms=600_000, grants=["default=read"])["token"])

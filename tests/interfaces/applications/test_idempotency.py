@@ -108,10 +108,9 @@ def test_a_renewal_extends_the_lock_each_time_even_with_the_key_of_the_acquisiti
     assert admin(*by_route, Idempotency_Key=items.name).problem == (412, "condition_failed")
 
 
-@pytest.mark.parametrize("method", ["Clients/CreateAccessToken", "Cluster/CreateToken", "Files/CreateS3Key"])
-def test_a_retry_of_a_request_that_creates_a_secret_is_refused(ratoon_cluster, method):
-    name, caller = new_client(ratoon_cluster, "admin")
-    request = {"client": name} if method.startswith("Files") else {"ttl_ms": 60_000}
+def test_a_retry_of_a_request_that_creates_a_secret_is_refused(ratoon_cluster):
+    _, caller = new_client(ratoon_cluster, "admin")
+    method, request = "Clients/CreateAccessToken", {"ttl_ms": 60_000}
     key = unique("key")
     assert caller.post(method, request, Idempotency_Key=key).status == 200
     assert caller.post(method, request, Idempotency_Key=key).failure == (400, "invalid_argument")

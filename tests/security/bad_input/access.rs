@@ -25,6 +25,9 @@ const CLIENTS: [(&str, &[&str]); 6] = [
 const FOR_ANOTHER_CLIENT: [&str; 3] =
     ["CreateAccessToken", "RevokeAccessToken", "ListAccessTokens"];
 
+/// The examples of these methods give access that would outlast an access token.
+const ONLY_WITH_A_KEY: [&str; 3] = ["CreateToken", "CreateS3Key", "SetRemote"];
+
 fn may(client: &str, method: &Method, namespace: &str) -> bool {
     let permissions = ["read", "write", "own"].iter().position(|right| *right == client);
     match method.access {
@@ -115,6 +118,7 @@ fn every_method_needs_exactly_the_grants_of_its_rule() {
 
                 if !method.streams_requests {
                     let body = connect(&cluster, token, method, namespace).await;
+                    let is_permitted = is_permitted && !ONLY_WITH_A_KEY.contains(&method.name);
                     let is_unserved =
                         body.contains("unimplemented") || body.contains("the body is not");
                     if is_unserved || is_denied(&body) == is_permitted {

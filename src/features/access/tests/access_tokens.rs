@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use ratoon_core::FEATURES;
+use ratoon_access::tables::TOKEN_PARENTS;
+use ratoon_core::{FEATURES, admin};
 use ratoon_model::limits::ACCESS_TOKENS_OF_CLIENT_MAX;
+use ratoon_model::proto::internal::v1::{S3Key, StepClock, UpdateClient};
+use ratoon_model::proto::v1;
 use ratoon_store::State;
 use ratoon_testkit::memory::Machine;
 use ratoon_testkit::*;
@@ -80,4 +83,114 @@ fn a_restored_cluster_accepts_no_token_of_the_original() {
     replica.write_batch();
     Machine::refound(&replica.store, 3).unwrap();
     assert!(State::load(&replica.view(), FEATURES).unwrap().register().access_tokens.is_empty());
+}
+
+fn token_of(client: &str, number: u8) -> BearerToken {
+    BearerToken { client: name(client), ..token(number) }
+}
+
+/// Creates a token, with another one or on the authority of a node.
+fn create(replica: &mut Replica, parent: Option<&BearerToken>, child: &BearerToken) {
+    let command = Command::create_access_token(child, Duration::from_millis(TTL_MS), Vec::new());
+    match parent {
+        Some(parent) => replica.run_as(&bearer(replica, parent).unwrap(), command).unwrap(),
+        None => replica.run(command).unwrap(),
+    };
+}
+
+fn revoke(token: &BearerToken) -> Command {
+    let (client, id) = (token.client.to_string(), token.id().to_string());
+    v1::RevokeAccessTokenRequest { client, id, session: None }.into()
+}
+
+#[test]
+fn a_token_ends_with_each_of_its_ancestors_and_with_no_other_token() {
+    // Each has made the next one.
+    let line = [token_of("ops", 1), token_of("ops", 2), token_of("app", 3), token_of("app", 4)];
+    let change = |key, grants, disabled| Command::update_client(name("ops"), key, grants, disabled);
+    let cases = [
+        (revoke(&line[3]), 3),
+        (revoke(&line[2]), 2),
+        (revoke(&line[1]), 1),
+        (revoke(&line[0]), 0),
+        (change(None, Some(Grants::admin()), None), 4),
+        (change(None, Some(Grants::default()), None), 2),
+        (change(None, Some(Grants::default()), Some(true)), 0),
+        (change(None, None, Some(true)), 0),
+        (change(Some([1; 32]), None, None), 0),
+        (Command::drop_client(name("ops")), 0),
+    ];
+    for (command, left) in cases {
+        let mut replica = with_token();
+        replica.create_client("ops", &["admin"]);
+        let mut parent = None;
+        for token in &line {
+            create(&mut replica, parent.replace(token), token);
+        }
+
+        replica.run(command.clone()).unwrap();
+        let valid = line.each_ref().map(|token| bearer(&replica, token).is_ok());
+        assert_eq!(valid, [0, 1, 2, 3].map(|position| position < left), "{command:?}");
+        assert_eq!(replica.count_in(&[&TOKEN_PARENTS]), usize::saturating_sub(left, 1));
+        bearer(&replica, &token(0)).unwrap();
+    }
+}
+
+#[test]
+fn a_step_of_the_clock_does_not_let_a_child_outlive_its_parent() {
+    let mut replica = with_token();
+    replica.run(StepClock { by_ms: 500, is_confirmed: true }).unwrap();
+    create(&mut replica, Some(&token(0)), &token(1));
+
+    replica.clock_ms += TTL_MS - 500;
+    replica.put("time", "passes");
+    for number in [0, 1] {
+        assert_refused(bearer(&replica, &token(number)), Code::Unauthenticated);
+    }
+}
+
+#[test]
+fn a_token_takes_access_away_but_gives_none_that_outlasts_it() {
+    let mut replica = with_token();
+    create(&mut replica, None, &token_of("admin", 1));
+    let with_token = bearer(&replica, &token_of("admin", 1)).unwrap();
+    let with_key = RegisteredClient::first([0; 32]);
+
+    let change = |key, grants, disabled| Command::update_client(name("app"), key, grants, disabled);
+    let backup = |key: &'static str| {
+        Command::from(BackupCommand::Set(v1::SetBackupRequest {
+            key: key.into(),
+            ..Default::default()
+        }))
+    };
+    let giving = [
+        create_app(),
+        change(Some([1; 32]), None, None),
+        change(None, Some(Grants::admin()), None),
+        change(None, None, Some(false)),
+        Command::create_token([1; 32], Duration::from_secs(1), false, String::new()),
+        FileCommand::SetS3Key(S3Key::default()).into(),
+        backup("key"),
+        v1::SetRemoteRequest::default().into(),
+    ];
+    for command in giving {
+        assert_refused(admin::refuse_lasting_access(&with_token, &command), Code::PermissionDenied);
+        admin::refuse_lasting_access(&with_key, &command).unwrap();
+    }
+
+    let absence = UpdateClient { expected_absence_ms: Some(1), ..Default::default() };
+    let drop = Command::drop_client(name("app"));
+    for command in
+        [change(None, None, Some(true)), drop, revoke(&token(0)), absence.into(), backup("")]
+    {
+        admin::refuse_lasting_access(&with_token, &command).unwrap();
+    }
+}
+
+#[test]
+fn a_cluster_of_the_first_level_records_no_parents() {
+    let mut replica = with_token();
+    replica.state.counters.feature_level = FIRST_LEVEL;
+    create(&mut replica, Some(&token(0)), &token(1));
+    assert_eq!(replica.count_in(&[&TOKEN_PARENTS]), 0);
 }

@@ -4,5 +4,7 @@
 mod access_tokens;
 mod clients;
 mod credentials;
+mod ended_grants;
 mod enrollment;
 mod isolation;
+mod revocations;

@@ -9,6 +9,7 @@ use ratoon_store::error::RequestError;
 use ratoon_store::history::log;
 use ratoon_store::read::read_view::ReadView;
 use ratoon_store::transaction::Transaction;
+use ratoon_store::transaction::hooks::{self, Event};
 use ratoon_store::{collections, namesakes};
 
 use super::messages::{Merge, MergePart};
@@ -17,9 +18,11 @@ use crate::compare::arrangement::Decision;
 use crate::compare::restore::Restore;
 use crate::compare::reversal::{Contents, Reversal, reversals};
 
+/// For `backup_index`, see `RestoreRequest`.
 pub fn restore(
     tx: &mut Transaction<'_>,
     restore: Restore,
+    backup_index: Index,
     note: Note,
     step_rows: u32,
 ) -> Result<v1::MergeResponse, RequestError> {
@@ -32,6 +35,7 @@ pub fn restore(
     let (from_index, reversals) = restore.reversals(tx)?;
 
     let Restore { scope, source, bounds: KeyBounds { start, end }, .. } = restore;
+    let content_index = if source.is_some() { backup_index } else { from_index };
     let entry = log::log_entry(tx, Kind::Restore, note);
     let merge = Merge {
         start_key: start,
@@ -40,7 +44,7 @@ pub fn restore(
         may_overdraw: source.is_none(),
         ..new_merge(tx, &scope.namespace, &scope, from_index, entry)
     };
-    begin_reversals(tx, merge, &scope, reversals)
+    begin_reversals(tx, merge, &scope, content_index, reversals)
 }
 
 /// Undoes the entry at `index` in the log of a scope.
@@ -61,19 +65,35 @@ pub fn revert(
         may_overdraw: true,
         ..new_merge(tx, &scope.namespace, scope, index - 1, entry)
     };
-    begin_reversals(tx, merge, scope, reversals)
+    begin_reversals(tx, merge, scope, index - 1, reversals)
+}
+
+/// Creates the namespace of a scope if it was dropped. `index` is that of the content that returns.
+fn revive_namespace(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+    index: Index,
+) -> Result<(), RequestError> {
+    if namesakes::created_index(tx, &scope.namespace)?.is_some() {
+        return Ok(());
+    }
+    let reaches = namesakes::client_reaches(tx, &scope.namespace, index)?;
+    collections::create_namespace(tx, &scope.namespace)?;
+    if reaches {
+        hooks::announce(tx, Event::NamespaceRestored(&scope.namespace, index))?;
+    }
+    Ok(())
 }
 
 fn begin_reversals(
     tx: &mut Transaction<'_>,
     mut merge: Merge,
     scope: &Scope,
+    content_index: Index,
     reversals: Vec<Reversal>,
 ) -> Result<v1::MergeResponse, RequestError> {
     tx.count_metadata((reversals.len() * ROW_COST_BYTES) as u64);
-    if namesakes::created_index(tx, &scope.namespace)?.is_none() {
-        collections::create_namespace(tx, &scope.namespace)?;
-    }
+    revive_namespace(tx, scope, content_index)?;
 
     for Reversal { decision, contents } in reversals {
         decision.require_resolved()?;

@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 
 use ratoon_model::limits::KIB;
-use ratoon_model::types::{CollectionId, Name, Scope};
+use ratoon_model::types::{Capability, CollectionId, Name, Scope};
 use ratoon_store::collections::{self, default_settings, updated_settings};
 use ratoon_store::error::RequestError;
 use ratoon_store::read::read_view::BEFORE_EXPIRY;
@@ -31,7 +31,7 @@ use super::messages::wanted_range::Kind;
 use super::messages::{Member, Page, Replication, SourceCollection, WantedRange};
 use super::quota::register_incoming;
 use super::ranges::want;
-use super::senders::is_beyond_grant;
+use super::senders::{FED_HISTORY_MS, is_beyond_grant};
 
 /// The work charged for a new layer, so that a push cannot create collections faster than a client.
 const NEW_LAYER_COST_BYTES: usize = 256 * KIB;
@@ -88,8 +88,8 @@ fn add_hidden_member(
     let mut settings = source.settings.clone().unwrap_or_default();
     if is_beyond_grant(tx, &scope.namespace) {
         // Otherwise a sender could make what it overwrites unreadable at once.
-        let kept_ms = default_settings().undo_ms;
-        settings.history_ms = replication.is_archive().then_some(kept_ms);
+        let keeps = replication.is_archive() || tx.state.has(Capability::FedMirrorsKeepHistory);
+        settings.history_ms = keeps.then_some(FED_HISTORY_MS);
         settings.undo_ms = None;
     }
     let mut layer =

@@ -14,13 +14,18 @@
 use bytes::Bytes;
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::StartReplicationRequest;
-use ratoon_model::types::{Code, Failure, Name, Permission, Scope};
+use ratoon_model::types::{Capability, Code, Failure, Name, Permission, Scope, SettingsChange};
+use ratoon_store::collections::configure_collection;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::tables::CLUSTER;
 use ratoon_store::transaction::Transaction;
 
 use super::messages::{Page, Replication};
-use super::{find_replication, refused};
+use super::{collections_of, find_replication, refused};
+
+/// The history of a mirror that a writer feeds. What the writer deletes or overwrites stays
+/// readable for this long.
+pub(super) const FED_HISTORY_MS: u64 = 30 * 24 * 3600 * 1000;
 
 /// The writers of a scope of this cluster. The scope need not exist, because a sender must be able
 /// to report that.
@@ -38,6 +43,23 @@ pub fn writers_of(view: &dyn View, source: &Scope) -> Result<Vec<Bytes>, StateEr
 /// Whether the command comes from a client that does not own this namespace.
 pub(super) fn is_beyond_grant(tx: &Transaction<'_>, namespace: &Name) -> bool {
     tx.client.as_ref().is_some_and(|sender| sender.require(namespace, Permission::Own).is_err())
+}
+
+/// Gives the collections that exist already that history, when an owner hands them to a feeder.
+pub(super) fn extend_histories(
+    tx: &mut Transaction<'_>,
+    scope: &Scope,
+) -> Result<(), RequestError> {
+    if !tx.state.has(Capability::FedMirrorsKeepHistory) {
+        return Ok(());
+    }
+    let change = SettingsChange { history_ms: Some(FED_HISTORY_MS), ..Default::default() };
+    for (name, entry) in collections_of(tx, scope)? {
+        if tx.layer(entry.layer)?.settings.history_ms < FED_HISTORY_MS {
+            configure_collection(tx, &name, &change)?;
+        }
+    }
+    Ok(())
 }
 
 impl Replication {

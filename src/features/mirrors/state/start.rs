@@ -32,6 +32,7 @@ use super::messages::Replication;
 use super::phase::{Phase, Purpose};
 use super::receive::diverged;
 use super::reservations::reserved;
+use super::senders::extend_histories;
 use super::{collections_of, find_replication, put_replication, status};
 
 pub fn start_replication(
@@ -106,6 +107,10 @@ pub fn start_replication(
         freeze(tx, scope, &mut replication)?;
     }
     update_reasons(tx, &replication)?;
+    let has_new_feeder = !was_frozen || old.pushed_by != options.pushed_by;
+    if has_new_feeder && ![tx.client_name(), ""].contains(&&*options.pushed_by) {
+        extend_histories(tx, scope)?;
+    }
     put_replication(tx, scope, replication)
 }
 

@@ -16,30 +16,37 @@ const HOUR_MS: u64 = 3_600_000;
 struct Enrolled {
     site: Cluster,
     hub: Cluster,
+    options: v1::StartReplicationRequest,
 }
 
 impl Enrolled {
     fn new() -> Enrolled {
+        Enrolled::with(archive(), |_| 0)
+    }
+
+    /// `prepare` runs at the hub, before the mirror is created. It returns the id to overwrite.
+    fn with(options: v1::StartReplicationRequest, prepare: fn(&Cluster) -> u64) -> Enrolled {
         let (mut site, hub) = pair();
         site.stop_jobs();
-        site.run(start_push(archive())).unwrap();
+        site.run(start_push(options.clone())).unwrap();
         for client in ["lyon", "oslo"] {
             let grants = Grants::parse(&["default=write".to_owned()]).unwrap();
             hub.run(Command::create_client(name(client), [7; 32], grants)).unwrap();
         }
         hub.start_replication(v1::StartReplicationRequest {
             pushed_by: "lyon".into(),
-            ..archive()
+            overwrite: prepare(&hub),
+            ..options.clone()
         });
 
-        let enrolled = Enrolled { site, hub };
+        let enrolled = Enrolled { site, hub, options };
         enrolled.run("lyon", enrolled.start()).unwrap();
         enrolled
     }
 
     fn start(&self) -> v1::StartReplicationRequest {
         let writers = writers_of(&*self.site.view(), &SCOPE.parse().unwrap()).unwrap();
-        v1::StartReplicationRequest { writers, ..archive() }
+        v1::StartReplicationRequest { writers, ..self.options.clone() }
     }
 
     fn run(&self, client: &str, command: impl Into<Command>) -> Result<(), Failure> {
@@ -50,11 +57,11 @@ impl Enrolled {
 
     /// Sends the next page of the site, after `forge` has changed it.
     fn send(&self, client: &str, forge: impl FnOnce(&mut Page)) -> Result<(), Failure> {
-        let request = self.hub.request_of(SCOPE);
+        let request = self.hub.request_of(&self.options.scope);
         let mut page =
             Page { read_ms: request.asked_ms, ..self.site.answer_to(&request).remove(0) };
         forge(&mut page);
-        let (host, scope) = (self.hub.host(), SCOPE.parse().unwrap());
+        let (host, scope) = (self.hub.host(), self.options.scope.parse().unwrap());
         let receiving =
             receive_pushed(&host, principal(client), &scope, request.step, pack(&[page])?);
         self.hub.machine.run(receiving).map(drop)
@@ -132,6 +139,60 @@ fn what_a_site_overwrites_stays_readable_whatever_history_it_has_itself() {
     assert_eq!(sites.hub.shown(), "a=x b=2");
     sites.hub.run(clone_at("c", "before", Revision::Index(delivered))).unwrap();
     assert_eq!(shown_in(&*sites.hub.view(), "before").unwrap(), "a=1 b=2");
+}
+
+#[test]
+fn a_site_destroys_nothing_for_30_days_even_if_its_mirror_is_no_archive() {
+    let attacks: [fn(&Cluster); 5] = [
+        |site| site.edit("a- b-"),
+        |site| site.edit("a=x b=x"),
+        |site| _ = site.run(truncate("c")).unwrap(),
+        |site| _ = ["a", "b"].map(|key| site.run(expiring("c", key, 1)).unwrap()),
+        |site| {
+            site.run(Command::purge_collection(collection("c"))).unwrap();
+            site.run(create_with_history("c", 0)).unwrap();
+        },
+    ];
+    let (scope, source) = ("default".into(), "default".into());
+    let of_namespace = v1::StartReplicationRequest { scope, source, ..mirror_of("") };
+    let with_collection: fn(&Cluster) -> u64 = |hub| {
+        hub.run(create_with_history("c", 0)).unwrap();
+        read::scope_id(&*hub.view(), &SCOPE.parse().unwrap()).unwrap()
+    };
+    let nothing: fn(&Cluster) -> u64 = |_| 0;
+    let mirrors =
+        [(mirror_of(""), with_collection), (mirror_of(""), nothing), (of_namespace, nothing)];
+
+    for (options, prepare) in mirrors {
+        for attack in attacks {
+            let mut sites = Enrolled::with(options.clone(), prepare);
+            sites.site.run(set_history("c", 0)).unwrap();
+            sites.deliver();
+            let delivered = read::applied(&*sites.hub.view()).unwrap();
+
+            attack(&sites.site);
+            sites.site.machine.pass(1_000);
+            for _ in 0..4 {
+                let late = |page: &mut Page| {
+                    page.time.get_or_insert_default().ms += 1_000 * HOUR_MS as i64
+                };
+                sites.send("lyon", late).unwrap();
+            }
+            assert!(!sites.hub.shown().contains("a=1"), "the attack has no effect");
+
+            sites.hub.stop_jobs();
+            sites.hub.machine.pass(29 * 24 * HOUR_MS);
+            sites.hub.restart_jobs();
+            sites.hub.run(Command::create_namespace(name("later"))).unwrap();
+            sites.hub.machine.pass(60_000);
+            let revision = Revision::Index(delivered);
+            sites
+                .hub
+                .run(Command::clone_namespace(name("default"), name("before"), revision))
+                .unwrap();
+            assert_eq!(shown_in(&*sites.hub.view(), "before/c").unwrap(), "a=1 b=2");
+        }
+    }
 }
 
 #[test]
