@@ -172,3 +172,45 @@ fn a_single_node_that_is_rolled_back_stops_and_its_backup_has_all_writes() {
     scene.write();
     scene.assert_whole(&scene.production, "c");
 }
+
+#[test]
+fn the_copy_of_a_voter_stops_and_harms_nothing() {
+    let mut scene = Scene::of(3);
+    let voter = scene.production.leader();
+    let snapshot = scene.snapshot(voter);
+    scene.write();
+
+    let (mut holder, _) = Scene::start_copy(&snapshot);
+    assert_eq!(holder.wait_for_exit(1).code, Some(3));
+    let message = scene.production.wait_for_condition("node_copied");
+    assert!(message.contains(&holder.node(1).addresses.raft.to_string()), "{message}");
+
+    scene.write();
+    scene.assert_whole(&scene.production, "c");
+    scene.assert_copies_whole();
+}
+
+#[test]
+fn a_voter_that_is_rolled_back_is_refilled_and_leads_again() {
+    let mut scene = Scene::of(3);
+    let voter = scene.production.leader();
+    let snapshot = scene.snapshot(voter);
+    scene.write();
+    scene.production.wait_until_equal();
+    scene.roll_back(voter, &snapshot);
+
+    let message = scene.production.wait_for_condition("log_refilled");
+    assert!(message.contains("old copy of its disk"), "{message}");
+
+    // As the leader, it writes to the store, the backup and the pushed mirror.
+    let id = scene.production.node(voter).id.to_string();
+    scene.production.wait_for("the handover", |it| it.try_ok(&["node", "transfer-leader", &id]));
+    scene.write();
+    scene.assert_whole(&scene.production, "c");
+    scene.assert_copies_whole();
+
+    let status = scene.production.status().unwrap();
+    for code in ["cluster_is_copy", "copy_detected"] {
+        assert_eq!(message_of(&status, code), None);
+    }
+}
