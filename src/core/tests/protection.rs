@@ -72,7 +72,10 @@ fn no_command_but_a_merge_changes_a_protected_namespace() {
         let outcome = |replica: &Replica| {
             let mut replica = replica.fork();
             let refusal = replica.run(command.clone()).err().map(|failure| failure.code);
-            replica.run_steps_after(120_000);
+            // A cluster that has stopped as a copy refuses the steps too.
+            if !matches!(command, Command::RecordFork(_)) {
+                replica.run_steps_after(120_000);
+            }
             (refusal, covered(&replica))
         };
         let (refusal, after) = outcome(&protected);

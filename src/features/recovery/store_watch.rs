@@ -59,7 +59,7 @@ impl Job for StoreWatch {
     async fn step(&mut self) -> Result<JobStep, Failure> {
         let stores = self.stores()?;
         self.watchers.retain(|store, _| stores.contains(store));
-        self.host.jobs().markers.retain_stores(|url| stores.iter().any(|it| it.url() == url));
+        markers::retain_stores(&self.host, |url| stores.iter().any(|it| it.url() == url));
         for store in stores {
             let host = self.host.clone();
             let start = || self.host.spawn(Priority::Normal, watch(host, store.clone()));

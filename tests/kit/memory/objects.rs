@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_api::objects::{Objects, PutMode};
+use ratoon_jobs::host::epochs::EPOCHS;
 use ratoon_model::types::{Code, Failure};
 
 #[derive(Default)]
@@ -31,6 +32,13 @@ impl MemoryObjects {
     /// All objects by name, to inspect or corrupt them.
     pub fn content(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
         self.content.lock()
+    }
+
+    /// The objects other than the markers, which come and go with the processes that use the store.
+    pub fn without_markers(&self) -> BTreeMap<String, Bytes> {
+        let mut objects = self.content().clone();
+        objects.retain(|name, _| !name.starts_with(EPOCHS));
+        objects
     }
 
     async fn reach(&self) -> Result<(), Failure> {

@@ -5,8 +5,6 @@ mod healing;
 mod packs;
 mod unmount;
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use ratoon_backups::*;
 use ratoon_jobs::host::Host;
@@ -126,7 +124,8 @@ fn pruning_leaves_exactly_what_the_remaining_points_need() {
     let (plan, db) = cluster.restore(Revision::Now).unwrap();
     assert_eq!(shown_in(&*db.view(), "c").unwrap(), "a=1");
     let manifests_and_reserve = 3;
-    assert_eq!(cluster.volume().content().len(), plan.objects().len() + manifests_and_reserve);
+    let stored = cluster.volume().without_markers();
+    assert_eq!(stored.len(), plan.objects().len() + manifests_and_reserve);
 }
 
 #[test]
@@ -135,7 +134,7 @@ fn a_schedule_deletes_an_expired_object_no_sooner_than_an_hour_later() {
     let cluster = Cluster::of(1).with_jobs();
     cluster.edit("a=1");
     cluster.schedule(60_000, 600_000);
-    let mut first: BTreeMap<_, _> = cluster.volume().content().clone();
+    let mut first = cluster.volume().without_markers();
     first.remove(store::RESERVE);
     let kept =
         || first.keys().filter(|name| cluster.volume().content().contains_key(*name)).count();
@@ -150,8 +149,9 @@ fn a_schedule_deletes_an_expired_object_no_sooner_than_an_hour_later() {
 
 #[test]
 fn the_backups_of_another_cluster_are_left_alone() {
-    let cluster = Cluster::of(1).with_jobs();
+    let mut cluster = Cluster::of(1).with_jobs();
     cluster.back_up().unwrap();
+    cluster.stop_jobs();
     let before = cluster.volume().content().clone();
     assert_eq!(cluster.neighbour().with_jobs().back_up(), Err("wrong_cluster".to_owned()));
     assert_eq!(*cluster.volume().content(), before);

@@ -47,7 +47,7 @@ fn a_take_over_during_a_listing_ends_the_deletions() {
     cluster.machine.run(cleaner.step()).unwrap();
     store.content().insert(format!("{EPOCHS}/7"), "".into());
     let failure = cluster.machine.run(cleaner.step()).unwrap_err();
-    let packs_left = store.content().keys().filter(|name| !name.starts_with(EPOCHS)).count();
+    let packs_left = store.without_markers().len();
     assert_eq!((failure.code, packs_left), (Code::WrongCluster, 3 * page / 2));
     assert_eq!(*cluster.nodes[0].replaced_by.lock(), Some(7));
 }

@@ -197,7 +197,8 @@ fn one_loss_reveals_the_others_and_the_alarm_ends_when_the_objects_return() {
     cluster.edit("b=1 c=1 d=1 e=1 f=1 g=1");
     cluster.write_file("h", &noise(2, 600));
     cluster.run(clone_now("c", "twin")).unwrap();
-    let objects = std::mem::take(&mut *bucket.content());
+    let objects = bucket.without_markers();
+    bucket.content().clear();
     cluster.write_file("intact", &noise(3, 600));
     assert_refused(cluster.read_file("h"), Code::Corrupt);
     assert!(cluster.until(|| corrupt_packs(&cluster) == objects.len()) < 5_000);

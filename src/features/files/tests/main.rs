@@ -249,10 +249,10 @@ fn a_bucket_takes_the_place_of_the_disks() {
     let cluster = Cluster::of(3).with_jobs();
     let bucket = use_bucket(&cluster);
     cluster.write_file("a", &noise(1, 600));
-    assert_eq!((copies(&cluster), bucket.content().len()), (vec![0, 0, 0], 1));
+    assert_eq!((copies(&cluster), bucket.without_markers().len()), (vec![0, 0, 0], 1));
     assert_eq!(cluster.read_file("a"), Ok(noise(1, 600)));
     cluster.edit("a-");
-    cluster.until(|| bucket.content().is_empty());
+    cluster.until(|| bucket.without_markers().is_empty());
 }
 
 #[test]

@@ -41,7 +41,7 @@ use super::Host;
 use super::epochs::require_newest_epoch;
 
 pub use marker::{Kind, Marker};
-pub use process::{MarkerNotes, SeenCopy, incarnation, wait_for_original};
+pub use process::{MarkerNotes, SeenCopy, incarnation, retain_stores, wait_for_original};
 
 /// The pause between two listings of a store by the leader.
 pub const LISTING_INTERVAL: Duration = Duration::from_secs(5);

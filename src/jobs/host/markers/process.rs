@@ -57,15 +57,6 @@ impl MarkerNotes {
         self.stores.lock().entry((url.to_owned(), directory.to_owned())).or_default().clone()
     }
 
-    /// Forgets the copies in the stores that the cluster no longer uses.
-    pub fn retain_stores(&self, is_used: impl Fn(&str) -> bool) {
-        for ((url, _), store) in self.stores.lock().iter() {
-            if !is_used(url) {
-                store.seen.lock().copies.clear();
-            }
-        }
-    }
-
     /// The copies as of the last listing of each store, including the dismissed ones.
     pub fn copies(&self) -> Vec<SeenCopy> {
         let mut all = Vec::new();
@@ -80,6 +71,15 @@ impl MarkerNotes {
     /// Lets the process begin another incarnation.
     pub(super) async fn end_incarnation(&self) {
         *self.incarnation.lock().await = None;
+    }
+}
+
+/// Forgets the copies in the stores that the cluster no longer uses.
+pub fn retain_stores(host: &Arc<dyn Host>, is_used: impl Fn(&str) -> bool) {
+    for ((url, _), store) in host.jobs().markers.stores.lock().iter() {
+        if !is_used(url) {
+            store.seen.lock().copies.clear();
+        }
     }
 }
 
