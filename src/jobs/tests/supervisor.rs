@@ -20,7 +20,7 @@ fn set_backup(action: BackupAction) -> Command {
     Command::from(BackupCommand::Set(set))
 }
 
-const OF_EVERY_NODE: &str = "log-retention packs stores health chain self-check own-files repair contacts ranges conditions";
+const OF_EVERY_NODE: &str = "log-retention destinations packs stores health chain self-check own-files repair contacts markers ranges conditions";
 
 #[test]
 fn the_jobs_of_a_leader_begin_and_end_with_its_term() {
