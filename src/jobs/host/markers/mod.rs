@@ -231,7 +231,15 @@ impl SharedStore {
 
     async fn judge(&self, markers: &[Marker]) -> Result<Sighting, Failure> {
         let host = &self.host;
-        require_newest_epoch(host, markers.iter().map(|marker| marker.epoch).collect()).await?;
+        let epochs = markers.iter().map(|marker| marker.epoch).collect();
+        if let Err(failure) = require_newest_epoch(host, epochs).await {
+            // The rival that came first must stop too.
+            let own = self.marker(Kind::TakeOver);
+            if own.epoch > 0 && !markers.contains(&own) {
+                self.put(own, String::new()).await?;
+            }
+            return Err(failure);
+        }
 
         // A marker proves nothing against a state that lags, or that may be corrupt.
         let sight = || Ok::<_, Failure>(Sighting::of(&*host.state()?, self.epoch(), markers)?);
