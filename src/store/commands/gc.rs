@@ -13,22 +13,24 @@ use crate::transaction::Transaction;
 use crate::transaction::plan::{Plan, Planned, Rules};
 
 pub fn purge(step: Purge) -> Planned<Purged> {
-    Ok(deletion(move |tx| gc::purge(tx, &step)))
+    // A pass charges old versions to the clones that keep them, whether or not those have room.
+    Ok(deletion(Rules::admin().overdraws_quota(), move |tx| gc::purge(tx, &step)))
 }
 
 pub fn trim_changes(step: TrimChanges) -> Planned<Purged> {
-    Ok(deletion(move |tx| gc::trim_changes(tx, LayerId(step.layer), step.to)))
+    Ok(deletion(Rules::admin(), move |tx| gc::trim_changes(tx, LayerId(step.layer), step.to)))
 }
 
 pub fn trim_times(step: TrimTimes) -> Planned<Purged> {
-    Ok(deletion(move |tx| gc::trim_times(tx, ClusterTime::from_millis(step.to_ms))))
+    Ok(deletion(Rules::admin(), move |tx| gc::trim_times(tx, ClusterTime::from_millis(step.to_ms))))
 }
 
 /// Plans a step that deletes garbage, which every node counts in its metrics.
 fn deletion(
+    rules: Rules,
     step: impl FnOnce(&mut Transaction<'_>) -> Result<Purged, RequestError> + Send + 'static,
 ) -> Plan<Purged> {
-    Rules::admin().call(|tx| {
+    rules.call(|tx| {
         tx.purged = step(tx)?;
         Ok(tx.purged)
     })

@@ -140,9 +140,11 @@ fn a_token_ends_with_each_of_its_ancestors_and_with_no_other_token() {
 fn a_step_of_the_clock_does_not_let_a_child_outlive_its_parent() {
     let mut replica = with_token();
     replica.run(StepClock { by_ms: 500, is_confirmed: true }).unwrap();
-    create(&mut replica, Some(&token(0)), &token(1));
+    let parent = bearer(&replica, &token(0)).unwrap();
+    let ttl = Duration::from_millis(TTL_MS - 100);
+    replica.run_as(&parent, Command::create_access_token(&token(1), ttl, Vec::new())).unwrap();
 
-    replica.clock_ms += TTL_MS - 500;
+    replica.clock_ms += TTL_MS - 400;
     replica.put("time", "passes");
     for number in [0, 1] {
         assert_refused(bearer(&replica, &token(number)), Code::Unauthenticated);

@@ -174,7 +174,7 @@ fn a_deletion_or_a_drop_is_reverted_in_its_own_collection_whatever_has_the_name_
 fn only_an_administrator_reverts_the_drop_of_a_namespace_and_only_as_a_whole() {
     let mut replica = branched(Replica::new());
     replica.run(Command::purge_namespace(name("pr"))).unwrap();
-    let owner = replica.create_client("owner", &["shop=own"]);
+    let owner = replica.create_client("owner", &["shop*=own"]);
     replica.run(set_history("shop/b", DAY_MS)).unwrap();
     let drop =
         v1::DropNamespaceRequest { name: "shop".into(), recursive: true, ..Default::default() };

@@ -172,13 +172,13 @@ fn a_site_destroys_nothing_for_30_days_even_if_its_mirror_is_no_archive() {
 
             attack(&sites.site);
             sites.site.machine.pass(1_000);
-            for _ in 0..4 {
-                let late = |page: &mut Page| {
-                    page.time.get_or_insert_default().ms += 1_000 * HOUR_MS as i64
-                };
-                sites.send("lyon", late).unwrap();
+            let late =
+                |page: &mut Page| page.time.get_or_insert_default().ms += 1_000 * HOUR_MS as i64;
+            match (0..4).try_for_each(|_| sites.send("lyon", late)) {
+                Ok(()) => assert!(!sites.hub.shown().contains("a=1"), "the attack has no effect"),
+                // The mirror of one collection accepts no namesake of its source.
+                refused => assert_refused(refused, Code::Diverged),
             }
-            assert!(!sites.hub.shown().contains("a=1"), "the attack has no effect");
 
             sites.hub.stop_jobs();
             sites.hub.machine.pass(29 * 24 * HOUR_MS);

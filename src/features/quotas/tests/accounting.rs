@@ -195,9 +195,12 @@ fn a_materialization_that_reaches_the_quota_is_cancelled() {
     replica.edit("c", "a=1 b=1 c=1 d=1 e=1");
     let records = replica.shown("c");
     replica.run(clone_now("c", "lab/d")).unwrap();
+    replica.run(Command::set_quota("default", 2 * SIZE)).unwrap();
+    let source_bytes = used(&replica, "default");
     replica.run(drop_with("c", Dependants::Materialize)).unwrap();
     replica.run_steps_after(60_000);
-    assert_eq!(charged(&replica), 0);
+    // No copy is left, and the dropped source is kept for the clone alone.
+    assert_eq!([charged(&replica), used(&replica, "default")], [source_bytes, 0]);
     replica.assert_shows("lab/d", &records);
 }
 
