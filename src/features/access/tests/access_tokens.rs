@@ -139,7 +139,7 @@ fn a_token_ends_with_each_of_its_ancestors_and_with_no_other_token() {
 #[test]
 fn a_step_of_the_clock_does_not_let_a_child_outlive_its_parent() {
     let mut replica = with_token();
-    replica.run(StepClock { by_ms: 500, is_confirmed: true }).unwrap();
+    replica.run(StepClock { by_ms: 500, is_confirmed: false }).unwrap();
     let parent = bearer(&replica, &token(0)).unwrap();
     let ttl = Duration::from_millis(TTL_MS - 100);
     replica.run_as(&parent, Command::create_access_token(&token(1), ttl, Vec::new())).unwrap();
