@@ -100,10 +100,7 @@ pub fn lead_at(
     now: CommitTime,
 ) -> Result<RunningTime, StateError> {
     let mut now = now;
-    if let Some((layer, watermark)) = mirror_in(view, &read_view.layers)?
-        && let Some(source) = SOURCE_CLOCKS.get(view, &layer)?
-        && source.index == watermark.index
-    {
+    if let Some((watermark, Some(source))) = mirror_in(view, &read_view.layers)? {
         now = watermark.time.after(age_of_watermark(view, watermark.time, &source, now)?);
     }
     Ok(now.since(read_view.time))
@@ -127,15 +124,17 @@ fn age_of_watermark(
     Ok(if (least..=most).contains(&by_day) { by_day } else { least })
 }
 
-/// The nearest of these layers and its watermark, if it is a mirror.
+/// If the nearest of these layers is a mirror: its watermark, and the clock that has set it. A
+/// former source still has a watermark of its own, and level 4 records no clock.
 fn mirror_in(
     view: &dyn View,
     layers: &[LayerRef],
-) -> Result<Option<(LayerId, Commit)>, StateError> {
+) -> Result<Option<(Commit, Option<SourceClock>)>, StateError> {
     let Some(nearest) = layers.first() else { return Ok(None) };
     Ok(match catalog::layer(view, nearest.layer)?.frozen {
         Some(frozen) if frozen.reason == FreezeReason::Mirror => {
-            Some((nearest.layer, frozen.watermark))
+            let source = SOURCE_CLOCKS.get(view, &nearest.layer)?;
+            Some((frozen.watermark, source.filter(|it| it.index == frozen.watermark.index)))
         }
         _ => None,
     })
@@ -143,14 +142,17 @@ fn mirror_in(
 
 /// The set-backs of the clocks by which the records of these layers expire.
 pub fn set_backs_of(view: &dyn View, layers: &[LayerRef]) -> Result<SetBacks, StateError> {
-    // A mirror has only the time of its source.
-    let is_mirror = mirror_in(view, layers)?.is_some();
-    let own = if is_mirror { SetBacks::UNKNOWN } else { clock::set_backs(view)? };
+    let has_foreign_time = match mirror_in(view, layers)? {
+        None => false,
+        Some((_, Some(_))) => true,
+        Some((_, None)) => !Capability::ExpiryByTimeOfDay.is_in(super::feature_level(view)?),
+    };
+    let own = if has_foreign_time { SetBacks::UNKNOWN } else { clock::set_backs(view)? };
     with_sources(view, own, layers)
 }
 
 /// Adds the set-backs of the clusters from which these layers were copied.
-pub(crate) fn with_sources(
+pub fn with_sources(
     view: &dyn View,
     mut all: SetBacks,
     layers: &[LayerRef],
@@ -162,6 +164,9 @@ pub(crate) fn with_sources(
         all.last_index = all.last_index.max(source.last_index);
         all.steps.extend(source.steps);
     }
+    // Several layers may know of the same set-back.
+    all.steps.sort_by_key(|step| (step.at_ms, step.by_ms));
+    all.steps.dedup();
     Ok(all)
 }
 

@@ -39,9 +39,9 @@ use ratoon_model::types::{
 };
 use ratoon_store::cluster::incarnations;
 use ratoon_store::error::RequestError;
-use ratoon_store::read::ScanBudget;
 use ratoon_store::read::lookup::Value;
 use ratoon_store::read::read_view::{ReadView, resolve};
+use ratoon_store::read::{ScanBudget, hiding};
 use ratoon_store::stored::{Applied, FreezeReason, Layer};
 use ratoon_store::tables::{APPLIED, CLUSTER, COUNTERS};
 use ratoon_store::{Features, catalog, clock, gaps};
@@ -497,7 +497,9 @@ impl Source<'_> {
         header.time = Some(self.offset.to_lineage(time.deadline(Duration::ZERO)));
         header.idle_ms = header.source_ms.saturating_sub(time.monotonic.as_millis());
         if Capability::ExpiryByTimeOfDay.is_in(COUNTERS.read(self.view)?.feature_level) {
-            let mut set_backs = clock::set_backs(self.view)?.moved(-time.ahead_ms());
+            let layers = Vec::from_iter(self.collections.values().flat_map(|it| it.layers.clone()));
+            let all = hiding::with_sources(self.view, clock::set_backs(self.view)?, &layers)?;
+            let mut set_backs = all.moved(-time.ahead_ms());
             // The copy of an earlier revision has seen none of the later steps.
             set_backs.steps.retain(|step| step.at_ms < 0);
             header.set_backs = Some(set_backs);

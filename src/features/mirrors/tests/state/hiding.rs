@@ -1,5 +1,8 @@
 //! A mirror hides expired records without its source, whatever happens to the two clocks.
 
+use ratoon_store::catalog;
+use ratoon_store::stored::FreezeReason;
+
 use super::*;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -139,6 +142,29 @@ fn a_first_copy_has_what_the_source_hides_and_shows_it_after_the_correction() {
     pair.follow();
     assert_eq!(keys(&pair.mirror, "m"), "day hour");
     assert_eq!(watch.poll(&pair.mirror).unwrap().matches('=').count(), 2);
+}
+
+#[test]
+fn a_former_source_keeps_hiding_until_the_first_page_of_its_failback() {
+    let mut pair = Pair::connected(0);
+    step(&mut pair.source, 12 * HOUR_MS.cast_signed());
+    pair.source.run(change("c", ReplicationAction::Fence)).unwrap();
+    assert_eq!(keys(&pair.source, "c"), "day");
+
+    let remote = v1::Remote { name: "r".into(), endpoints: "r:1".into(), ..Default::default() };
+    pair.source.run(Command::set_remote(remote, false)).unwrap();
+    pair.follow();
+    pair.mirror.run(change("m", ReplicationAction::ForcePromote)).unwrap();
+    pair.source.run(start("c", "m", 0)).unwrap();
+
+    // The first answer only names the new epoch.
+    let now = ClusterTime::from_millis(pair.mirror.clock_ms);
+    let request = pair.source.replication("c").1.unwrap();
+    let pages = source::read_pages(&pair.mirror.view(), FEATURES, &request, now).unwrap();
+    pair.source.receive("c", &pages[0].encode_to_vec()).unwrap();
+    let layer = catalog::layer(&pair.source.view(), pair.source.layer_of("c")).unwrap();
+    assert_eq!(layer.frozen.unwrap().reason, FreezeReason::Mirror);
+    assert_eq!(keys(&pair.source, "c"), "day");
 }
 
 #[test]
