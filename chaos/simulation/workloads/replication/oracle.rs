@@ -22,7 +22,7 @@ use ratoon_model::proto::internal::v1::{
 };
 use ratoon_model::proto::v1::{self, ReplicationState};
 use ratoon_model::types::{
-    Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Revision,
+    Capability, Code, CollectionName, Command, Failure, Index, Record, ReplicationAction, Revision,
     ScanOptions, Scope,
 };
 
@@ -45,6 +45,8 @@ pub struct Shown {
     label: Option<String>,
     /// Readers see an earlier index, and its time.
     is_frozen: bool,
+    /// The keys that have expired since that time, and that reads of the present omit.
+    pub hidden: BTreeSet<Bytes>,
 }
 
 /// The collections of a namespace by name.
@@ -79,12 +81,28 @@ fn scan(
     Ok((page.records.into_iter().map(entry_of).collect(), page.index))
 }
 
+/// The keys of the newest revision that a read of the present omits. Only an expiry explains that.
+fn hidden_keys(
+    view: &dyn View,
+    name: &CollectionName,
+    newest: &Records,
+) -> Result<BTreeSet<Bytes>> {
+    let (present, _) = scan(view, name, Revision::Now)?;
+    ensure!(
+        is_similar(&present, newest) && present.keys().all(|key| newest.contains_key(key)),
+        "{name} shows {present:?}, but its newest revision has {newest:?}"
+    );
+    Ok(newest.keys().filter(|key| !present.contains_key(*key)).cloned().collect())
+}
+
 #[derive(Default)]
 struct Cluster {
     /// The content at each index.
     past: Vec<Rc<Content>>,
     /// How far its monotonic clock has lagged behind the time of day, after outages of all its nodes.
     clock_lag_ms: u64,
+    /// Whether its feature level lacks `Capability::ExpiryByTimeOfDay`.
+    lacks_set_backs: bool,
     replication: v1::Replication,
     is_primary: bool,
     is_read_only: bool,
@@ -111,6 +129,8 @@ struct Cluster {
 pub struct Oracle {
     plan: Plan,
     clusters: [Cluster; 2],
+    /// Whether a clock has stepped at level 4, where only the reads of its own cluster follow that.
+    pub has_unrecorded_steps: bool,
 }
 
 impl Oracle {
@@ -120,7 +140,7 @@ impl Oracle {
             is_primary,
             ..Cluster::default()
         };
-        Oracle { plan, clusters: [cluster(true), cluster(false)] }
+        Oracle { plan, clusters: [cluster(true), cluster(false)], has_unrecorded_steps: false }
     }
 
     pub fn replication(&self, at: usize) -> &v1::Replication {
@@ -165,7 +185,9 @@ impl Oracle {
         let listed = read::list_collections(view, Some(&name(namespace)), &Bytes::new(), |_| true);
         for listed in listed.unwrap_or_default().collections {
             let name = proto::collection_from(listed.name)?;
-            let (records, index) = scan(view, &name, Revision::Now)?;
+            let (records, index) = scan(view, &name, Revision::Index(applied))?;
+            let hidden = hidden_keys(view, &name, &records)?;
+            ensure!(index < applied || hidden.is_empty(), "{name} hides {hidden:?} too early");
             let is_counted =
                 listed.inexact || self.plan.expiring > 0 || listed.records == records.len() as u64;
             ensure!(
@@ -177,7 +199,13 @@ impl Oracle {
             let label = listed.settings.and_then(|settings| settings.schema_label);
             content.insert(
                 name.name.to_string(),
-                Shown { id: listed.collection_id, records, label, is_frozen: index < applied },
+                Shown {
+                    id: listed.collection_id,
+                    records,
+                    label,
+                    is_frozen: index < applied,
+                    hidden,
+                },
             );
         }
         Ok(content)
@@ -228,6 +256,10 @@ impl Oracle {
             _ => {}
         }
         let was_read_only = cluster.is_read_only;
+        cluster.lacks_set_backs = !Capability::ExpiryByTimeOfDay.is_in(read::feature_level(view)?);
+        self.has_unrecorded_steps |= self.clusters.iter().any(|it| it.lacks_set_backs)
+            && self.clusters.iter().any(|it| it.clock_lag_ms > 0);
+
         let has_published = match done {
             Some(command) if is_about_replication(command) => {
                 self.check_replication(at, command, &old_replication, view, figures)?
@@ -245,6 +277,9 @@ impl Oracle {
                 self.is_replicated(name) && was_read_only && self.clusters[at].is_read_only;
             let is_permitted = match old.zip(new) {
                 _ if has_published && self.is_replicated(name) => true,
+                Some((old, new)) if is_read_only && self.has_unrecorded_steps => {
+                    is_similar(old, new)
+                }
                 _ if is_read_only => old == new,
                 _ if is_trusted && !self.clusters[at].merges.contains_key(name) => true,
                 Some(_) if merged.contains(name) => true,
@@ -308,8 +343,8 @@ impl Oracle {
             let source_ms =
                 replication.source_unix_ms.saturating_sub(self.clusters[1 - at].clock_lag_ms);
             let is_later = source_ms.min(lineage_ms(command)) >= self.clusters[at].frozen_unix_ms;
-            let is_exact = replication.is_mirror
-                && (self.plan.has_one_clock && is_later || self.plan.expiring == 0);
+            let has_same_time = self.plan.has_one_clock && is_later && !self.has_unrecorded_steps;
+            let is_exact = replication.is_mirror && (has_same_time || self.plan.expiring == 0);
             ensure!(
                 self.is_copy(copy, source, is_exact),
                 "the copy differs from its source at {}: {copy:?}, {source:?}",
@@ -542,7 +577,8 @@ impl Oracle {
             match scan(view, &name, Revision::Index(index)) {
                 Ok((records, _)) if records == then.records => sides.push((name, index, records)),
                 Ok((records, _))
-                    if !self.plan.has_one_clock && is_similar(&records, &then.records) =>
+                    if (!self.plan.has_one_clock || self.has_unrecorded_steps)
+                        && is_similar(&records, &then.records) =>
                 {
                     return Ok(());
                 }

@@ -1,6 +1,6 @@
 //! A consumer of the change feed. It reads small pages from any replica, and rebuilds the content.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use ratoon_model::proto::v1::event::Kind;
 use ratoon_model::types::{Code, Command, Failure, Index, Revision, Scope, SetSlot};
 
 use super::actors::name;
-use super::oracle::{Oracle, Records, entry_of};
+use super::oracle::{Oracle, Records, Shown, entry_of, is_similar};
 use super::{NAMESPACE, some_replica};
 use crate::cluster::Cluster;
 use crate::figures::Figures;
@@ -27,6 +27,8 @@ pub struct Watcher {
     cursor: Option<FeedCursor>,
     /// Names and records by collection id.
     content: BTreeMap<u64, (String, Records)>,
+    /// By collection id: the keys that a mirror has hidden while the watcher read from it.
+    hidden: BTreeSet<(u64, Bytes)>,
     /// Index of the last event, or the last index that a response has vouched for.
     index: Index,
     vouched: Index,
@@ -48,6 +50,7 @@ impl Watcher {
             random,
             cursor: Default::default(),
             content: Default::default(),
+            hidden: Default::default(),
             index: Default::default(),
             vouched: Default::default(),
             last_event: Default::default(),
@@ -85,12 +88,17 @@ impl Watcher {
             {
                 self.cursor = watches::start_watch(&*view, &self.scope, &Revision::Now, true).ok();
                 self.content = Default::default();
+                self.hidden = Default::default();
                 self.index = Default::default();
                 self.vouched = Default::default();
                 self.last_event = Default::default();
             }
             return Ok(());
         };
+        // The content and the latest changes are reads of the present.
+        for shown in oracle.at(self.at, read::applied(&*view)?).values() {
+            self.hidden.extend(shown.hidden.iter().map(|key| (shown.id, key.clone())));
+        }
         let size = ScanBudget { rows: self.random.magnitude(1, 400) as usize, bytes: 4_000 };
         let response = match watches::watch(&*view, &self.scope, cursor, self.is_latest, size)
             .map_err(Failure::from)
@@ -146,14 +154,27 @@ impl Watcher {
             let expected: Vec<_> = all.filter(|(_, it)| [0, it.id].contains(&watched)).collect();
             let is_equal = expected.len() == self.content.len()
                 && expected.iter().all(|(name, it)| {
-                    self.content
-                        .get(&it.id)
-                        .is_some_and(|(own, records)| own == *name && *records == it.records)
+                    self.content.get(&it.id).is_some_and(|(own, records)| {
+                        own == *name && self.fits(records, it, oracle)
+                    })
                 });
             ensure!(is_equal, "at index {index} it has {:?} instead of {expected:?}", self.content);
         }
         self.index = self.index.max(to);
         Ok(())
+    }
+
+    /// Whether its records are those of a revision, apart from those that were hidden from it.
+    fn fits(&self, records: &Records, revision: &Shown, oracle: &Oracle) -> bool {
+        if oracle.has_unrecorded_steps {
+            return is_similar(records, &revision.records);
+        }
+        let was_hidden = |key: &Bytes| self.hidden.contains(&(revision.id, key.clone()));
+        records.keys().all(|key| revision.records.contains_key(key))
+            && revision.records.iter().all(|(key, value)| match records.get(key) {
+                Some(own) => own == value,
+                None => value.1 && was_hidden(key),
+            })
     }
 
     fn apply(&mut self, event: v1::Event) -> Result<()> {
