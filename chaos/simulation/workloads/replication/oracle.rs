@@ -13,6 +13,7 @@ use ratoon_api::parse::milliseconds;
 use ratoon_core::features::branches::{self, Against, DiffOptions};
 use ratoon_core::features::mirrors;
 use ratoon_core::features::mirrors::messages::Page;
+use ratoon_core::store::catalog;
 use ratoon_core::store::read::{self, log};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
@@ -187,7 +188,8 @@ impl Oracle {
             let name = proto::collection_from(listed.name)?;
             let (records, index) = scan(view, &name, Revision::Index(applied))?;
             let hidden = hidden_keys(view, &name, &records)?;
-            ensure!(index < applied || hidden.is_empty(), "{name} hides {hidden:?} too early");
+            let has_watermark = catalog::collection(view, &name)?.watermark.is_some();
+            ensure!(has_watermark || hidden.is_empty(), "{name} hides {hidden:?} too early");
             let is_counted =
                 listed.inexact || self.plan.expiring > 0 || listed.records == records.len() as u64;
             ensure!(
