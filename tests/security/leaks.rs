@@ -173,10 +173,10 @@ fn the_programs_of_the_user_run_with_the_umask_of_the_user() {
     let cluster = Cluster::of_one(&[]);
     let printed = script(
         &cluster,
-        r#"ratoon collection create c >/dev/null
+        r#"(ratoon collection create c; ratoon tag create c empty; ratoon put c key value) >/dev/null
         umask 027
         ratoon lock c key -- sh -c umask
-        PAGER='umask >of-pager; cat' script -qc "$PROGRAM diff c c" /dev/null >/dev/null
+        PAGER='umask >of-pager; cat' script -qc "$PROGRAM diff c@empty c" /dev/null >/dev/null
         cat of-pager"#,
     );
     assert_eq!(printed, "0027\n0027\n");
