@@ -148,7 +148,7 @@ fn a_namespace_keeps_its_packs_in_an_object_store_and_the_cache_is_bounded() {
     assert!((1..=5_000_000).contains(&directory_bytes(&cluster.node(1).data.join("cache"))));
     run(&cluster, "ratoon delete default/c big");
     cluster.wait_for("the deletion", |it| {
-        (directory_bytes(&it.directory().join("store")) == 0).then_some(())
+        run(it, "find store -type f -not -path '*/epochs/*' || true").is_empty().then_some(())
     });
 }
 

@@ -236,7 +236,7 @@ fn a_directory_that_the_voters_do_not_share_is_refused() {
     let first = cluster.node(1).addresses.api;
 
     let schedule = format!("backup schedule {own} --key-file key --endpoint {first}");
-    run(&cluster, &format!("fails invalid_argument {schedule}; grep 'node 2 does not see' error"));
+    run(&cluster, &format!("fails invalid_argument {schedule}; grep 'node 2 cannot use' error"));
     assert_eq!(cluster.ok(&["backup", "list"])["backups"], serde_json::json!([]));
 
     run(&cluster, "ratoon backup schedule $PWD/shared --key-file key");

@@ -169,6 +169,9 @@ fn a_single_node_that_is_rolled_back_stops_and_its_backup_has_all_writes() {
     let flags = scene.production.node(1).flags().join(" ");
     run(&scene.production, &format!("ratoon init --take-over --from {BACKUPS} {flags}"));
     scene.production.start(1);
+    let create = "mirror create production:default/c default/pulled";
+    let overwrite = "$(grep -o -e '--overwrite [0-9]*' error)";
+    run(&scene.hub, &format!("fails diverged {create}; ratoon {create} {overwrite}"));
     scene.write();
     scene.assert_whole(&scene.production, "c");
 }

@@ -95,6 +95,9 @@ pub struct Push<S> {
     /// The name of the *slot* that makes the sender retain its changes for this receiver. It comes
     /// from the first request; later requests cannot make the sender use another slot.
     slot: Option<String>,
+    /// Why this sender cannot continue from the receiver's position. It stays until the receiver
+    /// starts over, because a later attempt might no longer detect the difference.
+    divergence: Option<Failure>,
 }
 
 /// What the sender knows about its push.
@@ -193,12 +196,14 @@ impl<S: PushSource> Push<S> {
             status: Arc::default(),
             asked_at: Instant::ZERO,
             slot: None,
+            divergence: None,
         })
     }
 
     /// Makes the push begin with a poll. Use it if the receiver already has the replication.
-    pub(super) fn skip_start(&mut self) {
+    pub(super) fn skip_start(&mut self, last_failure: Option<Failure>) {
         self.next = Next::Poll;
+        self.divergence = last_failure.filter(|failure| failure.code == Code::Diverged);
     }
 
     /// Pins the revision: a relative one such as "ten minutes ago" must not move while the push
@@ -397,15 +402,34 @@ impl<S: PushSource> Push<S> {
         let receiver = self.source.receiver().await?;
         let state = receiver.poll_push(&self.scope, None).await?;
         let replication = state.replication.unwrap_or_default();
+
+        // `Diverged` would stop the mirror for every sender, and this one may be a copy.
+        let mut failure = failure.clone();
+        if failure.code == Code::Diverged {
+            failure.code = Code::ReplicationRefused;
+        }
         let is_known =
             replication.failure.as_ref().is_some_and(|known| known.code == failure.code.as_str());
         let request = decode_bounded("request", state.request)?;
-        if is_known || !self.is_own(&replication) || !self.is_asked(&request) {
+        let has_stopped = replication.state() == v1::ReplicationState::Diverged;
+        if is_known || has_stopped || !self.is_own(&replication) || !self.is_asked(&request) {
             return Ok(());
         }
-        let failure = Some(failure_to_proto(failure));
+        let failure = Some(failure_to_proto(&failure));
         let progress = v1::PushProgress { step: state.step, failure, ..Default::default() };
         receiver.poll_push(&self.scope, Some(progress)).await.map(drop)
+    }
+
+    async fn pages(&mut self, request: &PageRequest) -> Result<Vec<Page>, Failure> {
+        if request.cursor.is_none() {
+            self.divergence = None;
+        }
+        if let Some(failure) = &self.divergence {
+            return Err(failure.clone());
+        }
+        let pages = self.source.pages(request.clone()).await;
+        self.divergence = pages.as_ref().err().filter(|it| it.code == Code::Diverged).cloned();
+        pages
     }
 
     /// Reads the answer to a request, limited to what the receiver may ask for. None: a mirror has
@@ -416,7 +440,7 @@ impl<S: PushSource> Push<S> {
         self.pacer.size(&mut request, self.options.rate);
         let checked_at = self.instant();
         let waited = checked_at - self.asked_at;
-        let mut pages = self.source.pages(request.clone()).await?;
+        let mut pages = self.pages(&request).await?;
         if waited < REPLICATION_HEARTBEAT && state::is_idle(&request, &pages) {
             return Ok(None);
         }

@@ -13,7 +13,7 @@ use ratoon_api::parse::milliseconds;
 use ratoon_files::{ChunkSource, Packs, chunks_of};
 use ratoon_jobs::host::{Clock, Host, Job, JobStep, Priority, Remote, Supervised, Task, markers};
 use ratoon_model::proto::internal::v1::ReportPush;
-use ratoon_model::proto::{failure_to_proto, v1};
+use ratoon_model::proto::{failure_from_proto, failure_to_proto, v1};
 use ratoon_model::types::{
     Code, Command, Consistency, Failure, Index, Instant, RegisteredClient, Request, Retry, Revision,
 };
@@ -161,7 +161,7 @@ impl PushedMirror {
         // Starting the replication again would undo what the receiver's operator has decided since,
         // or overwrite again.
         if row.is_accepted {
-            push.skip_start();
+            push.skip_start(row.failure.map(failure_from_proto));
         }
         let reporting = Reporter::new(host, target, *started_index, &push).spawn();
         Ok((push, reporting))

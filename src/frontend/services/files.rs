@@ -407,7 +407,8 @@ impl Backups for Services {
         let state = self.handle.current_view(types::Consistency::Stale { min_index: 0 })?;
         let known = backups::list(&*state.view, state.now)?;
         drop(state);
-        if !request.key.is_empty() && known.iter().all(|backup| backup.url != request.url) {
+        let is_new = !request.key.is_empty() && known.iter().all(|it| it.url != request.url);
+        if is_new && self.handle.host().nodes().len() > 1 {
             let handle = self.handle.clone();
             let url = request.url.clone();
             spawn(async move { handle.require_usable_store(&url).await }).await?;

@@ -81,3 +81,26 @@ fn the_copy_of_a_site_pushes_nothing_and_does_not_stop_the_original() {
         centre.until(|| centre.shown() == "a=1 b=2 sale=2");
     }
 }
+
+#[test]
+fn a_rolled_back_site_stays_stopped_however_little_it_has_lost() {
+    let (mut site, centre) = following(mirror_of(""));
+    site.machine.pass(5_000);
+    let snapshot = site.copy();
+    site.edit("sale=1");
+    centre.until(|| centre.shown() == "a=1 b=2 sale=1");
+    site.stop_jobs();
+
+    // It passes the lost index before it records its incarnation.
+    for _ in 0..5 {
+        snapshot.edit("other=1");
+    }
+    let rolled_back = snapshot.with_jobs();
+    centre.until_replication_is(ReplicationState::Degraded);
+    run_past(&rolled_back, 0);
+
+    let restarted = rolled_back.restarted();
+    restarted.machine.pass(60_000);
+    assert_eq!(restarted.pushed().state(), ReplicationState::Diverged);
+    assert_eq!(centre.shown(), "a=1 b=2 sale=1");
+}
