@@ -408,7 +408,7 @@ impl Backups for Services {
         let known = backups::list(&*state.view, state.now)?;
         drop(state);
         let is_new = !request.key.is_empty() && known.iter().all(|it| it.url != request.url);
-        if is_new && self.handle.host().nodes().len() > 1 {
+        if is_new && self.handle.nodes().len() > 1 {
             let handle = self.handle.clone();
             let url = request.url.clone();
             spawn(async move { handle.require_usable_store(&url).await }).await?;
