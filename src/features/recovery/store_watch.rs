@@ -99,10 +99,11 @@ async fn watch(host: Arc<dyn Host>, watched: Watched) -> Result<(), Failure> {
     let mut has_head = false;
     let mut backoff = Backoff::new(FIRST_RETRY_PAUSE, LISTING_INTERVAL);
     loop {
-        // The directory of a volume that is not mounted must stay empty.
+        // Leave nothing among the backups of another cluster, or where a volume is not mounted.
         let may_begin = async {
             let Some(backups) = &backups else { return Ok(true) };
-            Ok(!backups.manifest_numbers().await?.is_empty())
+            Ok(has_backed_up(&host, watched.url())?
+                && !backups.manifest_numbers().await?.is_empty())
         };
         let mut pause = LISTING_INTERVAL;
         if host.leads() || !has_head {
@@ -114,4 +115,10 @@ async fn watch(host: Arc<dyn Host>, watched: Watched) -> Result<(), Failure> {
         }
         host.sleep(pause).await;
     }
+}
+
+/// Whether this cluster has recorded a manifest at a destination.
+fn has_backed_up(host: &Arc<dyn Host>, url: &str) -> Result<bool, Failure> {
+    let row = BACKUPS.get(&*host.state()?, &url.to_owned())?.unwrap_or_default();
+    Ok(row.status.unwrap_or_default().progress.is_some_and(|progress| progress.manifest > 0))
 }

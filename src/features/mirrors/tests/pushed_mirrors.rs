@@ -133,17 +133,18 @@ fn every_stall_shows_at_both_ends_within_a_minute() {
         site.run(rename("c", "old")).unwrap();
         site.run(Command::create_collection(collection("c"))).unwrap();
     };
-    let stalls: [(Stall, &str); 5] = [
-        (|site, _| site.go_offline(), "mirror_disconnected"),
-        (|site, _| site.stop_jobs(), "mirror_disconnected"),
-        (fill_quota, "mirror_failing"),
-        (drop_source, "mirror_failing"),
-        (replace_source, "mirror_diverged"),
+    let stalls: [(Stall, &str, &str); 5] = [
+        (|site, _| site.go_offline(), "mirror_disconnected", "mirror_disconnected"),
+        (|site, _| site.stop_jobs(), "mirror_disconnected", "mirror_disconnected"),
+        (fill_quota, "mirror_failing", "mirror_failing"),
+        (drop_source, "mirror_failing", "mirror_failing"),
+        // The site may be a copy, so the centre still accepts the original.
+        (replace_source, "mirror_diverged", "mirror_failing"),
     ];
-    for (stall, code) in stalls {
+    for (stall, code, at_centre) in stalls {
         let (mut site, centre) = following(mirror_of(""));
         stall(&mut site, &centre);
-        let is_shown = || site.warnings().contains(code) && centre.warnings().contains(code);
+        let is_shown = || site.warnings().contains(code) && centre.warnings().contains(at_centre);
         assert!(site.until(is_shown) < MINUTE_MS, "{code}");
         for _ in 0..30 {
             site.machine.pass(700);
