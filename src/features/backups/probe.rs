@@ -15,6 +15,7 @@ use ratoon_model::types::{Code, Failure, Instant, ShownDuration};
 
 use super::ObjectSnapshotStore;
 use super::messages::BackupRow;
+use super::store::PROBES;
 use super::writer::not_found;
 use crate::tables::BACKUPS;
 
@@ -42,7 +43,7 @@ impl ProbeJob {
         if store.manifest_numbers().await?.is_empty() {
             return Err(not_found(host, url));
         }
-        let name = format!("probe-{}", host.id());
+        let name = format!("{PROBES}/{}", host.id());
         store.0.put(&name, Vec::new(), PutMode::Overwrite).await?;
         store.0.delete(&name).await
     }

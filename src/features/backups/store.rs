@@ -13,6 +13,7 @@
 //! | 32 | the checksum: the digest of all bytes before it |
 //!
 //! The object `reserve` is a ballast file: pruning can use its space when the store is full.
+//! An object in `probes/` lasts only for a moment, unless its node dies; see `probe.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use super::timeline::{Point, Timeline};
 
 pub(super) const MANIFESTS: &str = "manifests";
 pub(super) const DATA: &str = "data";
+pub(super) const PROBES: &str = "probes";
 pub const RESERVE: &str = "reserve";
 /// A reader gives up after this many corrupt manifests. With a wrong key, all look corrupt.
 const CORRUPT_MANIFESTS_MAX: usize = 8;

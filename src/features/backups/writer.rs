@@ -45,7 +45,7 @@ use ratoon_store::read;
 use super::messages::{BackupManifest, BackupPoint, LogSegment, ObjectRef, StoredPart};
 use super::packs::{Difference, StoredPacks};
 use super::store::{
-    DATA, Manifests, ObjectSnapshotStore, RESERVE, data_id, data_name, manifest_name,
+    DATA, Manifests, ObjectSnapshotStore, PROBES, RESERVE, data_id, data_name, manifest_name,
 };
 use super::timeline::{Point, Timeline, restore_points};
 use super::uploader::Uploader;
@@ -710,7 +710,8 @@ impl Writer {
         let manifests = manifests.filter(|number| number + 1 < self.manifest.number);
         // Objects of a later session may be needed by manifests that this session does not know.
         let data = listed.into_iter().filter(|(job, _)| *job <= self.manifest.job);
-        let unreferenced = manifests.map(manifest_name).chain(data.map(data_name));
+        let probes = store.0.list(PROBES).await?.into_iter().map(|name| format!("{PROBES}/{name}"));
+        let unreferenced = manifests.map(manifest_name).chain(data.map(data_name)).chain(probes);
         Ok(Inspection { missing, unreferenced: unreferenced.collect() })
     }
 

@@ -112,6 +112,10 @@ def test_two_of_three_nodes_are_lost(lab):
     (lost[0].data / "REPLACED").unlink()
     survivor.stop()
     assert "has run" in centre.run("cluster recover --undo --data", survivor.data).stderr
+    # Its backup destination stops it again. Without that, it runs, but the client refuses it.
+    assert "another cluster has taken over" in centre.run("start --data", lost[0].data).stderr
+    (lost[0].data / "REPLACED").unlink()
+    Path(night.store).rename(centre.directory / "unmounted")
     lost[0].launch()
     wait_for("the old node", lambda: lost[0].call("GET /metrics"))
     distrust = centre.run(f"get {COLLECTION} orders --stale --timeout 3s --endpoint {lost[0].api}")
