@@ -106,6 +106,7 @@ PYTHON_EXCEPTIONS = {
     "it does not apply here": [
         "*.count.limit", "*.count.reverse", "Collection.clone.grants", *(f"Client.clone.{field}" for field in SETTINGS),
     ],
+    "only the command line restores from a backup": ["*.restore.backup_index"],
     "the codec of the collection has it": ["*.put.content_type"],
     "a `ttl` gives the same": ["*.at_unix_ms"],
     "the iterator reads only as many pages as are used": ["Collection.log.limit"],

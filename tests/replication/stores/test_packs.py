@@ -19,16 +19,20 @@ def cluster_with_store(lab: Lab, bucket: Bucket, settings: dict | None = None) -
     return cluster
 
 
+def packs_in(bucket):
+    return [key for key in bucket.keys(PACKS) if "/epochs/" not in key]
+
+
 def test_packs_are_written_read_and_deleted(lab, server):
     bucket = Bucket(lab, server)
     cluster = cluster_with_store(lab, bucket, {"files.grace_ms": 5000})
     content = put_file(cluster, "file", 9 * MIB)
-    assert len(bucket.keys(PACKS)) >= 2
+    assert len(packs_in(bucket)) >= 2
     assert_has_file(cluster, "file", content[5 * MIB :][:100], flags="--offset 5MiB --length 100")
     node = cluster.add_voter()
     assert_has_file(cluster, "file", content, flags=f"--endpoint {node.api}")
     cluster.ok(f"collection drop {COLLECTION} --purge")
-    wait_for("the deletion of the packs", lambda: not bucket.keys(PACKS))
+    wait_for("the deletion of the packs", lambda: not packs_in(bucket))
 
 
 def test_a_deletion_is_repeated_after_a_reset_of_its_connection(lab, server):
