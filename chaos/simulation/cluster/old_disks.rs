@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use ratoon_model::proto::internal::v1::Position;
+use ratoon_model::proto::internal::v1::{Lineage, Position};
 use ratoon_model::storage::memory::MemoryStorage;
 use ratoon_model::storage::{Generations, Storage};
 use ratoon_model::types::{ConfState, NodeId, Register};
@@ -25,7 +25,24 @@ pub struct OldDisk {
     members: ConfState,
 }
 
+fn order(position: Position) -> (u64, u64, bool) {
+    (position.term, position.index, position.has_voted)
+}
+
 impl Cluster {
+    /// Whether `node` may ignore a frame of `from`, because it has seen a later state of the sender.
+    pub(super) fn is_outdated(
+        &mut self,
+        (node, from): (NodeId, NodeId),
+        lineage: Option<&Lineage>,
+    ) -> bool {
+        let Some(sent) = lineage.and_then(|lineage| lineage.starts.last()) else { return false };
+        let peers = &self.machine_mut(node).alive().core.lineage().peers;
+        let Some(seen) = peers.get(&from.0).copied() else { return false };
+        let is_earlier = sent.position.map(order) < seen.position.map(order);
+        is_earlier || sent.start < seen.start || self.machine(from).disk.is_old_copy
+    }
+
     /// Rolls a machine back if that is safe. Otherwise takes a snapshot of its disk, unless it has a
     /// usable one. The node may be running.
     pub(super) fn copy_or_restore_disk(&mut self, node: NodeId) -> Result<()> {
@@ -66,7 +83,6 @@ impl Cluster {
         else {
             return Ok(false);
         };
-        let order = |position: Position| (position.term, position.index, position.has_voted);
         let copied = order(log_position(old.data.log())?);
         for voter in members.voters.iter().filter(|voter| **voter != node.0) {
             let record = self.machine(NodeId(*voter)).disk.data.directory().lineage()?;

@@ -226,12 +226,14 @@ impl Cluster {
                 process.known_pins.clone_from(pins);
                 process.known_nodes.clone_from(nodes);
             }
-            Input::Message { from, bytes, report, .. } => {
+            Input::Message { from, bytes, report, lineage, .. } => {
                 trace.describe(now, node, || format!("from {from}: {:?}", message::peek(bytes)));
                 // The sender's report of its disk space stays valid for one election timeout.
                 let ticks = self.settings.election_ticks as u64 - 1;
                 let until_us = now + ticks * self.machine(node).tick_us;
-                self.note_disk_space((node, *from), report.spare_disk_bytes, until_us);
+                let is_outdated = self.is_outdated((node, *from), lineage.as_ref());
+                let bytes = if is_outdated { u64::MAX } else { report.spare_disk_bytes };
+                self.note_disk_space((node, *from), bytes, until_us);
             }
             Input::Read { request_id } => {
                 trace.describe(now, node, || format!("{input:?}"));
