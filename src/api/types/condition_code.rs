@@ -118,7 +118,7 @@ conditions! {
         "choose one side: stop the nodes of both, and run `ratoon cluster recover --take-over` on the one to keep; see docs/operating/disaster_recovery.md";
     /// An object store has writes that this cluster lacks: it runs from a copy or an old state of its disks, and refuses writes.
     ClusterIsCopy = "cluster_is_copy", Critical, after 0 s,
-        "stop it; then restore the newest backup, or keep this state with `ratoon cluster recover`; see docs/operating/disaster_recovery.md";
+        "if it is a copy, stop it; if it is the original or your only node, follow docs/operating/disaster_recovery.md";
     /// A copy of this cluster has come to one of its object stores, so nothing is deleted there.
     CopyDetected = "copy_detected", Warning, after 0 s,
         "the copy refuses writes; if this cluster is the one to keep: `ratoon cluster dismiss-copies`";

@@ -179,7 +179,7 @@ impl Merge {
         let clone = address::shown(&self.clone);
         let conflicts = text::counted(printed.conflicts, "conflict");
         let message = format!("{clone} has {conflicts} with its source; nothing was merged");
-        let hint = "choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
+        let hint = "put the right value on both sides, or choose a side with --ours, --theirs, --ours-key or --theirs-key; --by-field merges JSON";
         let hint = conflict_hint(printed, &self.options.rules, hint);
         Failure::new(Code::MergeConflict, message).hint(hint)
     }

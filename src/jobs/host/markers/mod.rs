@@ -336,7 +336,7 @@ impl SharedStore {
             return failure;
         }
         let message = "another copy of this cluster has used the object store";
-        Failure::new(Code::Diverged, message).hint("`ratoon status` shows what to do")
+        Failure::new(Code::Diverged, message).hint("see `cluster_is_copy` in `ratoon status`")
     }
 
     /// The content of this process's markers, by which an operator can find the machine.
