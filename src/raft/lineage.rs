@@ -29,7 +29,8 @@ use ratoon_model::types::{ConfState, Instant, NodeId};
 use super::context::Context;
 use super::{Halt, Output};
 
-/// Followers exchange no Raft messages, so each node sends its lineage to all voters this often.
+/// Followers exchange no Raft messages, so each voter and each other node exchange their lineages
+/// this often.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the lineage of a frame says about its sender.
@@ -189,7 +190,9 @@ impl Lineages {
             return;
         }
         self.announce_at = cx.now.instant + ANNOUNCE_INTERVAL;
-        for to in members.voters.iter().map(|voter| NodeId(*voter)) {
+        let is_voter = members.voters.contains(&cx.config.node.0);
+        let learners = members.learners.iter().filter(|_| is_voter);
+        for to in members.voters.iter().chain(learners).map(|member| NodeId(*member)) {
             if to != cx.config.node
                 && let Some(lineage) = self.for_peer(to)
             {
