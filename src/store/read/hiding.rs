@@ -9,7 +9,7 @@
 //! - The time of day has stepped forward since the record was written. If the step was wrong, a
 //!   set-back follows, and the record returns: see `model/clock.rs`.
 //!
-//! Whatever copies, compares or collects rows ignores this file, so hidden records survive there.
+//! Whatever copies or collects rows ignores this file, so hidden records survive there.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -151,6 +151,8 @@ pub struct Comparison {
     pub theirs: ReadView,
     pub base: Option<ReadView>,
     pub resolver: Resolver,
+    /// The base, ours and theirs without the records that reads hide, if the views above have them.
+    pub shown: Option<[ReadView; 3]>,
 }
 
 impl Comparison {
@@ -206,12 +208,24 @@ impl Comparison {
         key: &Bytes,
         work_bytes: &WorkBytes,
     ) -> Result<(Option<Difference>, Option<Choice>), StateError> {
-        let ours = lookup.value(&self.ours, key)?;
-        let theirs = lookup.value(&self.theirs, key)?;
-        let base = self.base.as_ref().map(|base| lookup.value(base, key)).transpose()?;
+        let mut ours = lookup.value(&self.ours, key)?;
+        let mut theirs = lookup.value(&self.theirs, key)?;
+        let mut base = self.base.as_ref().map(|base| lookup.value(base, key)).transpose()?;
         let values = ours.iter().chain(&theirs).chain(base.iter().flatten());
         let read = 3 * key.len() + values.map(Value::size).sum::<usize>();
         work_bytes.add(read);
+
+        // A hidden record is merged like any other, because it returns if the clock is corrected.
+        // But if both sides have changed the key, it counts as absent.
+        if let (Some(views), Some(base)) = (&self.shown, &mut base)
+            && !is_same(base, &ours)
+            && !is_same(base, &theirs)
+        {
+            for (view, side) in views.iter().zip([base, &mut ours, &mut theirs]) {
+                side.take_if(|value| value.expires.is_some_and(|end| view.has_expired(end)));
+            }
+        }
+
         let (theirs, is_conflict, choice) = match &base {
             Some(base) if is_same(base, &theirs) => return Ok((None, None)),
             Some(_) if is_equal_by_chance(&ours, &theirs) => match self.resolver.choice(key) {

@@ -128,7 +128,13 @@ impl Compared {
         let theirs = theirs?;
 
         let (Against::Source(direction, rules), Some(pair)) = (against, &self.pair) else {
-            return Ok(Comparison { ours, theirs, base: None, resolver: Resolver::default() });
+            return Ok(Comparison {
+                ours,
+                theirs,
+                base: None,
+                resolver: Resolver::default(),
+                shown: None,
+            });
         };
 
         let [target, _] = direction.sides(&pair.clone, &pair.source);
@@ -141,6 +147,7 @@ impl Compared {
             theirs,
             base: Some(base),
             resolver: Resolver::new(rules, target.name.name.as_str()),
+            shown: None,
         })
     }
 
@@ -178,7 +185,7 @@ impl Compared {
         let time = read::time(view)?;
         let now = |side: ReadView| ReadView { time, ..side };
         let ours = now(last_content(&self.sides[0])?);
-        Ok(Comparison { ours, theirs: now(theirs), base: base.map(now), resolver })
+        Ok(Comparison { ours, theirs: now(theirs), base: base.map(now), resolver, shown: None })
     }
 }
 

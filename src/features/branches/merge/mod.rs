@@ -45,8 +45,8 @@ use ratoon_model::proto::internal::v1::LayerAt;
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
 use ratoon_model::types::{
-    Code, CollectionName, Failure, Index, KeyBounds, LayerId, MergeOptions, Name, OnConflict,
-    Permission, RegisteredClient, Revision, Scope,
+    Capability, Code, CollectionName, Failure, Index, KeyBounds, LayerId, MergeOptions, Name,
+    OnConflict, Permission, RegisteredClient, Revision, RunningTime, Scope,
 };
 use ratoon_store::collections::estimate::{self, ROW_COST_BYTES};
 use ratoon_store::error::{RequestError, StateError};
@@ -553,13 +553,19 @@ fn comparison(
         None if merge.kind() == Kind::Restore => None,
         None => Some(ReadView { index: 0, time, layers: Vec::new(), hiding: None }),
     };
+    let ours = ReadView::of_layer(part.target_layer(), target, tx.index(), time);
+    let theirs = side(part.theirs.unwrap_or_default())?;
+    let mut shown = None;
+    if let Some(base) = &base
+        && tx.state.has(Capability::ExpiryByTimeOfDay)
+    {
+        let show = |side: &ReadView| side.clone().shown_after(tx, RunningTime::default());
+        shown = Some([show(base)?, show(&ours)?, show(&theirs)?]);
+    }
+
     let name = part.target.as_ref().map_or("", |target| &target.name);
-    Ok(Comparison {
-        ours: ReadView::of_layer(part.target_layer(), target, tx.index(), time),
-        theirs: side(part.theirs.unwrap_or_default())?,
-        base,
-        resolver: merge.rules.as_ref().map(|rules| Resolver::new(rules, name)).unwrap_or_default(),
-    })
+    let resolver = merge.rules.as_ref().map(|rules| Resolver::new(rules, name)).unwrap_or_default();
+    Ok(Comparison { ours, theirs, base, resolver, shown })
 }
 
 /// The values to write from a key on, and the key at which the next page begins. That key is None

@@ -123,3 +123,19 @@ fn a_diff_hides_the_records_that_reads_hide() {
     replica.run(Command::step_clock(-3_600_000, false)).unwrap();
     assert!(all.iter().all(|options| shown(&replica, options).starts_with("e:")));
 }
+
+#[test]
+fn a_hidden_record_conflicts_with_nothing_and_replaces_no_change() {
+    for on_conflict in [OnConflict::Refuse, OnConflict::Ours, OnConflict::Theirs] {
+        for [hidden_in, changed_in] in [["c", "d"], ["d", "c"]] {
+            let mut replica = Replica::with_history(3_600_000);
+            replica.run(clone_now("c", "d")).unwrap();
+            replica.run(expiring(hidden_in, "e", 60_000)).unwrap();
+            replica.edit(changed_in, "e=new");
+            replica.run(Command::step_clock(3_600_000, false)).unwrap();
+
+            replica.run(Command::merge_clone(collection("d"), on_conflict, 100)).unwrap();
+            replica.assert_shows("c", "e=new");
+        }
+    }
+}
