@@ -21,7 +21,7 @@ use ratoon_core::host::markers::{Kind, Marker};
 use ratoon_core::host::{Host, Priority, Task};
 use ratoon_core::store::cluster::incarnations;
 use ratoon_core::store::read;
-use ratoon_core::store::tables::{COLLECTIONS, DISMISSED_COPIES};
+use ratoon_core::store::tables::{COLLECTIONS, DISMISSED_COPIES, INCARNATIONS};
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::Incarnation;
 use ratoon_model::proto::v1::{BackupAction, DismissCopyRequest, SetBackupRequest};
@@ -145,7 +145,11 @@ impl Copies {
         let Some(entry) = world.clusters[site].reference().entry(index) else { return Ok(()) };
         let view = entry.state.view();
         let stores = stores_of(world, &*view)?;
-        let is_later = |head| incarnations::includes(&*view, &head).is_ok_and(|is_own| !is_own);
+        // This reads the rows itself, so that a bug in the product's comparison cannot blind it.
+        let rows = INCARNATIONS.scan().all(&*view)?;
+        let is_later = |head: Incarnation| {
+            !rows.iter().any(|(_, own)| own.id == head.id && own.markers >= head.markers)
+        };
         let is_witnessed = stores.values().all(|store| heads_in(store).any(is_later));
         if stores.is_empty() || !is_witnessed {
             return Ok(());
