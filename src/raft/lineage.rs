@@ -29,8 +29,8 @@ use ratoon_model::types::{ConfState, Instant, NodeId};
 use super::context::Context;
 use super::{Halt, Output};
 
-/// Followers exchange no Raft messages, so each voter and each other node exchange their lineages
-/// this often.
+/// Followers exchange no Raft messages, so this often, a voter sends its lineage to all members, and
+/// a learner to the voters.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the lineage of a frame says about its sender.
@@ -190,9 +190,11 @@ impl Lineages {
             return;
         }
         self.announce_at = cx.now.instant + ANNOUNCE_INTERVAL;
-        let is_voter = members.voters.contains(&cx.config.node.0);
-        let learners = members.learners.iter().filter(|_| is_voter);
-        for to in members.voters.iter().chain(learners).map(|member| NodeId(*member)) {
+        let mut receivers = members.voters.clone();
+        if members.voters.contains(&cx.config.node.0) {
+            receivers.extend(&members.learners);
+        }
+        for to in receivers.into_iter().map(NodeId) {
             if to != cx.config.node
                 && let Some(lineage) = self.for_peer(to)
             {
