@@ -34,6 +34,11 @@ impl LayerClock<'_> {
         Ok(!self.may_lack_watermark(index) && index >= oldest_timed_index(self.view)?)
     }
 
+    /// The first of these indexes from which on the time is known.
+    pub fn first_known(&self, indexes: RangeInclusive<Index>) -> Result<Option<Index>, StateError> {
+        first_that(indexes, |index| self.is_known_from(index))
+    }
+
     /// The time that decided expiry at an index; None if it is no longer known.
     pub fn time_at(&self, index: Index) -> Result<Option<CommitTime>, StateError> {
         if self.may_lack_watermark(index) {

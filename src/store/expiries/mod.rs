@@ -147,7 +147,11 @@ impl ExpiryKey {
         let by_assumed = i128::from(time.assumed.as_millis())
             - i128::from(shift.assumed_ms())
             - i128::from(self.ahead_ms);
-        let ms = (by_monotonic.min(by_assumed) + 1).clamp(0, u64::MAX.into()) as u64;
+        self.bound((by_monotonic.min(by_assumed) + 1).clamp(0, u64::MAX.into()) as u64)
+    }
+
+    /// The lowest key of this series with this deadline.
+    pub fn bound(&self, ms: u64) -> ExpiryKey {
         ExpiryKey { ms, version: 0, key: Bytes::new(), ..*self }
     }
 

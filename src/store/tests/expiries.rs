@@ -11,6 +11,8 @@ use ratoon_store::tables::{COLLECTED_EXPIRIES, STORED_EXPIRIES};
 use ratoon_testkit::feeds::Watch;
 use ratoon_testkit::*;
 
+use crate::clock::Clocks;
+
 const HOUR_MS: u64 = 3_600_000;
 
 fn index_rows(replica: &Replica) -> usize {
@@ -96,6 +98,38 @@ fn a_slot_keeps_an_expiry_beyond_the_history() {
     leave_history(&mut replica);
     assert_eq!(index_rows(&replica), 0);
     assert_eq!(watch.poll(&replica).unwrap(), "");
+}
+
+#[test]
+fn a_slot_reports_the_records_that_return_after_a_correction_however_late_it_is_read() {
+    // The reader stops before or after the wrong expiry. The times go before or after the correction.
+    for (sees_expiry, is_correction_known) in
+        [false, true].map(|it| [(it, false), (it, true)]).concat()
+    {
+        let (mut replica, mut watch) = with_latest_watch();
+        replica.run(expiring("c", "hidden", 2 * HOUR_MS)).unwrap();
+        let slot = SetSlot::new(watch.scope.clone(), name("s"), watch.cursor.index - 1);
+        replica.run(Command::set_slot(slot)).unwrap();
+        let mut events = watch.poll(&replica).unwrap();
+
+        replica.go_ahead(3 * HOUR_MS);
+        if sees_expiry {
+            events = watch.poll(&replica).unwrap();
+            assert!(events.ends_with("hidden expired"), "{events}");
+        }
+        leave_history(&mut replica);
+        replica.go_back(3 * HOUR_MS);
+        if !is_correction_known {
+            leave_history(&mut replica);
+        }
+
+        events = format!("{events}, {}", watch.poll(&replica).unwrap());
+        let last_of = |key| events.split(", ").filter(|event| event.starts_with(key)).last();
+        assert_eq!(last_of("hidden"), Some(r#"hidden={"v":1}"#), "{events}");
+        assert_eq!(last_of("a"), Some("a expired"), "{events}");
+        replica.pass(1_000);
+        assert_eq!(watch.poll(&replica).unwrap(), "");
+    }
 }
 
 #[test]

@@ -4,7 +4,8 @@
 //! may have been replaced before its deadline, or be invisible to a clone.
 //!
 //! Where the time of day is set back, or the time of a mirror goes back, it also lists the deadlines that
-//! have no longer passed, because readers see these records again.
+//! have no longer passed, because readers see these records again. If the commit times around such a
+//! set-back are gone, nobody knows which records have returned. One index then lists all deadlines.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ use ratoon_model::proto::internal::v1::SetBacks;
 use ratoon_model::types::{ClusterTime, Code, CommitTime, Failure, Index, LayerId, RunningTime};
 use ratoon_store::catalog;
 use ratoon_store::error::{RequestError, StateError};
-use ratoon_store::expiries::{ExpiryKey, ExpiryTable, LayerClock};
+use ratoon_store::expiries::{self, ExpiryKey, ExpiryTable, LayerClock};
 use ratoon_store::read::read_view::BEFORE_EXPIRY;
 
 /// The maximum number of series that a page merges, beyond the first of each table. Clocks never
@@ -43,7 +44,7 @@ pub struct Candidate {
 
 pub struct Candidates<'a> {
     clock: LayerClock<'a>,
-    pub set_backs: SetBacks,
+    set_backs: SetBacks,
     /// A row of each series, with the shift of its layer.
     series: Vec<(ExpiryKey, RunningTime)>,
     last_index: Index,
@@ -59,6 +60,10 @@ pub struct Candidates<'a> {
     /// Whether the time before the first index is no longer known. If so, candidates may have
     /// expired earlier, and are reported at a later index than their own.
     pub is_approximate: bool,
+    /// The last index at which the time has gone back; 0 if there is none.
+    pub set_back_index: Index,
+    /// The index that lists all deadlines, because the time may have gone back unnoticed.
+    recount_index: Option<Index>,
 }
 
 impl Position {
@@ -110,16 +115,30 @@ impl<'a> Candidates<'a> {
             series.extend(rows.into_iter().map(|row| (row, shift)));
         }
         let (first, last_index) = indexes.into_inner();
+        let set_backs = clock.set_backs()?;
+        let set_back_index = expiries::set_back_at(clock.view, clock.id)?.max(set_backs.last_index);
+        let is_approximate = !clock.is_known_from(first - 1)?;
+
+        // A reader that has passed the recount is behind no set-back, or knows all later times.
+        // Both indexes only grow, so no reader passes it without getting it.
+        let mut recount_index = None;
+        if is_approximate && set_back_index >= first {
+            let known = clock.first_known(first..=last_index)?.unwrap_or(Index::MAX);
+            recount_index = Some(known.min(set_back_index));
+        }
+
         let mut candidates = Candidates {
             clock,
-            set_backs: clock.set_backs()?,
+            set_backs,
             series,
             last_index,
             stretch: first..=first,
             time_before: BEFORE_EXPIRY,
             last_ahead_ms: 0,
             heads: BTreeMap::new(),
-            is_approximate: !clock.is_known_from(first - 1)?,
+            is_approximate,
+            set_back_index,
+            recount_index,
         };
         candidates.begin_stretch(first, start)?;
         candidates.skip_empty_stretches()?;
@@ -136,8 +155,13 @@ impl<'a> Candidates<'a> {
             return Ok(None);
         };
         let ((_, position), rows) = head.remove_entry();
-        let is_revived =
-            rows.iter().all(|(row, shift)| self.has_passed(row.deadline(*shift), self.time_before));
+        let mut deadlines = rows.iter().map(|(row, shift)| row.deadline(*shift));
+        let is_revived = if self.recount_index == Some(index) {
+            let time = self.clock.time_at(index)?.unwrap_or(BEFORE_EXPIRY);
+            !deadlines.all(|deadline| self.has_passed(deadline, time))
+        } else {
+            deadlines.all(|deadline| self.has_passed(deadline, self.time_before))
+        };
         self.stretch = index..=*self.stretch.end();
         for (row, shift) in &rows {
             self.add_head(&row.successor(), *shift)?;
@@ -176,6 +200,10 @@ impl<'a> Candidates<'a> {
         {
             last = first.max(index - 1);
         }
+        // So is the recount.
+        if let Some(index) = self.recount_index.filter(|index| (first..=last).contains(index)) {
+            last = first.max(index - 1);
+        }
         self.stretch = first..=last;
 
         let time = self.clock.time_at(first)?;
@@ -185,6 +213,9 @@ impl<'a> Candidates<'a> {
                 .map(|time| self.set_backs.time_for(series.deadline(shift), time))
                 .map(|time| series.bound_at(time, shift));
             bounds.sort();
+            if self.recount_index == Some(first) {
+                bounds = [0, u64::MAX].map(|ms| series.bound(ms));
+            }
             let [mut from, later] = bounds;
             if let Some(unsent) = start.as_ref().and_then(|start| start.in_series(&series, shift)) {
                 // A row before the position is still to come if it expires at a later index.
@@ -198,7 +229,8 @@ impl<'a> Candidates<'a> {
     fn add_head(&mut self, from: &ExpiryKey, shift: RunningTime) -> Result<(), StateError> {
         let Some(row) = from.seek(self.clock.view)? else { return Ok(()) };
         let deadline = row.deadline(shift);
-        let index = if self.has_passed(deadline, self.time_before) {
+        let is_recount = self.recount_index == Some(*self.stretch.start());
+        let index = if is_recount || self.has_passed(deadline, self.time_before) {
             // The time has gone back, so the stretch has only this index.
             Some(*self.stretch.start())
         } else if deadline.assumed_ahead_ms < self.last_ahead_ms {

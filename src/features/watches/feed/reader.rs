@@ -568,13 +568,10 @@ impl<'a> Reader<'a> {
         };
 
         let is_trimmed = expiries::trimmed_to(self.view, span.layer)? >= first;
-        let lacks_times = candidates.is_approximate && !self.is_latest;
         // Below the GC horizon, a version that had returned and was then replaced leaves no trace.
-        let lacks_versions = first <= layer.gc_horizon.index && !self.is_latest;
-        let lacks_returns = (candidates.is_approximate || lacks_versions)
-            && expiries::set_back_at(self.view, span.layer)?.max(candidates.set_backs.last_index)
-                >= first;
-        if is_trimmed || lacks_times || lacks_returns || layer.is_out_of_history() {
+        let lacks_returns = first <= layer.gc_horizon.index.min(candidates.set_back_index);
+        let lacks_past = !self.is_latest && (candidates.is_approximate || lacks_returns);
+        if is_trimmed || lacks_past || layer.is_out_of_history() {
             return Err(self.gap(layer.gc_horizon.index));
         }
         Ok(Some(candidates))

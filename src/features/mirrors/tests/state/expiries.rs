@@ -204,20 +204,26 @@ fn garbage_collection_during_a_comparison_loses_no_record_that_is_about_to_retur
 
 #[test]
 fn a_return_beyond_the_history_is_a_gap() {
-    for is_latest in [false, true] {
-        let mut replica = with_source_ahead_of_history();
-        let mut watch = Watch { is_latest, ..Watch::now(&replica, "default/m") };
-        replica.follow("m").unwrap();
-        if !is_latest {
-            let slot = SetSlot::new(watch.scope.clone(), name("s"), watch.cursor.index - 1);
-            replica.run(Command::set_slot(slot)).unwrap();
-            replica.edit("c", "k=new");
-            replica.follow("m").unwrap();
-        }
-        collect_after(&mut replica, 120_000);
-        replica.run_steps();
-        assert!(watch.poll(&replica).is_err(), "latest: {is_latest}");
-    }
+    let mut replica = with_source_ahead_of_history();
+    let mut watch = Watch::now(&replica, "default/m");
+    replica.follow("m").unwrap();
+    let slot = SetSlot::new(watch.scope.clone(), name("s"), watch.cursor.index - 1);
+    replica.run(Command::set_slot(slot)).unwrap();
+    replica.edit("c", "k=new");
+    replica.follow("m").unwrap();
+    collect_after(&mut replica, 120_000);
+    replica.run_steps();
+    assert_refused(watch.poll(&replica), Code::BelowGcHorizon);
+}
+
+#[test]
+fn a_watch_of_the_latest_changes_reports_a_return_in_a_mirror_beyond_the_history() {
+    let mut replica = with_source_ahead_of_history();
+    let mut watch = Watch { is_latest: true, ..Watch::now(&replica, "default/m") };
+    replica.follow("m").unwrap();
+    collect_after(&mut replica, 120_000);
+    replica.run_steps();
+    assert_eq!(watch.poll(&replica).unwrap(), r#"k={"v":1}"#);
 }
 
 #[test]
