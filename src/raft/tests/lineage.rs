@@ -176,3 +176,15 @@ fn a_node_announces_only_what_is_durable() {
     node.release();
     assert_eq!(announced(&mut node).map(|it| (it.term, it.index)), Some((2, 6)));
 }
+
+#[test]
+fn a_voter_tells_a_learner_where_it_was_last_seen_although_it_does_not_lead() {
+    let learner = NodeId(4);
+    let mut witness = run(&disk(), 100);
+    witness.judge(learner, run(&disk(), 1).for_peer(WITNESS)).unwrap();
+    let mut node = core_of(&witness);
+    node.ticks(ticks_in(Duration::from_secs(1)));
+    let is_told =
+        |output: &Output| matches!(output, Output::SendLineage { to, .. } if *to == learner);
+    assert!(node.take(is_told) > 0);
+}
