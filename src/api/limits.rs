@@ -352,9 +352,6 @@ pub const CLIENT_STREAM_WINDOW_BYTES: usize = 8 * MIB;
 pub const ENROLLMENT_MESSAGE_BYTES_MAX: usize = 64 * KIB;
 /// Largest PKCS#10 request of a joining node.
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 16 * KIB;
-/// An API connection is closed if its client neither answers a ping nor reads pending bytes for
-/// this time.
-pub const API_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of API requests.
 pub const API_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of API requests that read or write a large part of a node's disk.

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -47,7 +48,8 @@ pub async fn serve_gateway(
     let logger = Logger::root(slog::Discard, slog::o!());
     let requests = Arc::new(meters::Requests::new(None, logger.clone()));
     let memory = MemoryPlan::new(GIB as u64);
-    let pipeline = Pipeline::new(Box::new(NoCertificates), requests, &memory, logger);
+    let idle_timeout = Duration::from_mins(1);
+    let pipeline = Pipeline::new(Box::new(NoCertificates), requests, &memory, idle_timeout, logger);
 
     let transport = Transport { kind: meters::Protocol::Http, address, tls: None, cors: None };
     let gateway = Arc::new(Gateway { routes, is_owner });

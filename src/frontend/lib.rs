@@ -19,6 +19,7 @@ mod tests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use ratoon_net::cors;
@@ -48,6 +49,9 @@ pub struct Options {
     /// Web pages of these origins may call HTTP and S3.
     pub cors_origins: Vec<String>,
     pub memory: MemoryPlan,
+    /// A connection is closed if its client neither answers a ping nor reads pending bytes for this
+    /// time.
+    pub idle_timeout: Duration,
 }
 
 impl Options {
@@ -89,7 +93,13 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> Result<Listeners, ListenError> {
     let requests = handle.requests().clone();
-    let pipeline = Pipeline::new(Box::new(handle.clone()), requests, &options.memory, logger);
+    let pipeline = Pipeline::new(
+        Box::new(handle.clone()),
+        requests,
+        &options.memory,
+        options.idle_timeout,
+        logger,
+    );
     let services = services::Services::start(handle.clone(), &options.memory, shutdown.clone());
     let probed = handle.clone();
     let reporter = grpc::health::start(move || probed.health(), shutdown.clone()).await;

@@ -142,8 +142,8 @@ impl Bench {
         let shutdown = CancellationToken::new();
         let requests = Arc::new(ratoon_node::meters::Requests::new(None, logger.clone()));
         let registry = Box::new(Everybody(authority.keyring().clone()));
-        let pipeline =
-            Pipeline::new(registry, requests, &MemoryPlan::new(limits::GIB as u64), logger);
+        let memory = MemoryPlan::new(limits::GIB as u64);
+        let pipeline = Pipeline::new(registry, requests, &memory, Duration::from_mins(1), logger);
         let grpc = Grpc {
             services,
             standard: standard_services(&grpc::health::start(probe, shutdown.clone()).await),

@@ -54,6 +54,7 @@ impl Cluster {
             replications: self.settings.replications,
             ranges: self.settings.ranges,
             scrub: self.rot.as_ref().map_or(NO_SCRUBS, |rot| rot.options),
+            condition_delay_max: std::time::Duration::MAX,
         };
         let site = self.site;
         let environment = self.environment.clone();

@@ -15,7 +15,7 @@ use futures::task::AtomicWaker;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use ratoon_client::status::failure_to_status;
-use ratoon_model::limits::{API_IDLE_TIMEOUT, API_SMALL_ANSWER_BYTES_MAX};
+use ratoon_model::limits::API_SMALL_ANSWER_BYTES_MAX;
 use ratoon_model::types::{Code, Failure};
 use ratoon_node::meters::Protocol;
 
@@ -69,10 +69,11 @@ impl RequestBody {
     }
 
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Failure> {
+        let idle_timeout = self.exchange.connection.pipeline.idle_timeout;
         let arrived = match self.exchange.connection.protocol {
             // gRPC needs no timeout here: its streams may be idle, and its connections have pings.
             Protocol::Grpc => self.receive().await,
-            _ => tokio::time::timeout(API_IDLE_TIMEOUT, self.receive()).await.map_err(|_| {
+            _ => tokio::time::timeout(idle_timeout, self.receive()).await.map_err(|_| {
                 Failure::new(Code::Unavailable, "the body of the request does not arrive")
             })?,
         };

@@ -30,7 +30,7 @@ use super::coalescing::Coalescer;
 use super::exchange::Arrival;
 use super::heads::{self, Scanner};
 use super::intake::{Intake, PORTION_BYTES};
-use super::listener::{HTTP_HEAD_BYTES_MAX, HTTP_IDLE, Listener, Socket};
+use super::listener::{HTTP_HEAD_BYTES_MAX, Listener, Socket};
 use super::{Connection, Exchange, unread};
 
 /// The smallest window that a new connection can have. An anonymous connection keeps this window.
@@ -46,6 +46,8 @@ const LINGER: Duration = Duration::from_secs(1);
 /// connection that exceeds the budget. This value allows four portions (see `intake.rs`) of the
 /// smallest frames, which have 10 bytes.
 const SMALL_FRAMES_BUDGET: usize = 4 * PORTION_BYTES / 10 * 256;
+/// A gRPC client can rely on a ping this often.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Headers of one API request.
 const API_HEADER_BYTES_MAX: u32 = 16 * KIB as u32;
 
@@ -63,34 +65,32 @@ struct Settings {
 }
 
 impl Settings {
-    const HTTP: Settings = Settings {
-        streams: 256,
-        stream_window_bytes: MIB as u32,
-        connection_window_bytes: MIB as u32,
-        head_bytes: HTTP_HEAD_BYTES_MAX as u32,
-        ping_every: HTTP_IDLE,
-        ping_timeout: HTTP_IDLE,
-    };
-    const GRPC: Settings = Settings {
-        streams: limits::API_STREAMS_PER_CONNECTION_MAX,
-        stream_window_bytes: 2 * MIB as u32,
-        connection_window_bytes: 8 * MIB as u32,
-        head_bytes: API_HEADER_BYTES_MAX,
-        ping_every: Duration::from_secs(15),
-        // A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
-        ping_timeout: limits::API_LONG_REQUEST_TIMEOUT,
-    };
-    const ANONYMOUS_GRPC: Settings = Settings {
-        streams: limits::ANONYMOUS_STREAMS_MAX,
-        stream_window_bytes: SMALLEST_WINDOW_BYTES,
-        ..Settings::GRPC
-    };
-
     fn of(connection: &Connection) -> Settings {
+        let pipeline = &connection.pipeline;
+        let grpc = Settings {
+            streams: limits::API_STREAMS_PER_CONNECTION_MAX,
+            stream_window_bytes: 2 * MIB as u32,
+            connection_window_bytes: 8 * MIB as u32,
+            head_bytes: API_HEADER_BYTES_MAX,
+            ping_every: PING_INTERVAL_MAX.min(pipeline.idle_timeout / 4),
+            // A ping may wait behind the bytes of a download, so only the idle timeout decides that a client is gone.
+            ping_timeout: limits::API_LONG_REQUEST_TIMEOUT,
+        };
         match (connection.protocol, connection.owner()) {
-            (Protocol::Grpc, Some(_)) => Settings::GRPC,
-            (Protocol::Grpc, None) => Settings::ANONYMOUS_GRPC,
-            (Protocol::Http | Protocol::S3, _) => Settings::HTTP,
+            (Protocol::Grpc, Some(_)) => grpc,
+            (Protocol::Grpc, None) => Settings {
+                streams: limits::ANONYMOUS_STREAMS_MAX,
+                stream_window_bytes: SMALLEST_WINDOW_BYTES,
+                ..grpc
+            },
+            (Protocol::Http | Protocol::S3, _) => Settings {
+                streams: 256,
+                stream_window_bytes: MIB as u32,
+                connection_window_bytes: MIB as u32,
+                head_bytes: HTTP_HEAD_BYTES_MAX as u32,
+                ping_every: pipeline.http_idle_timeout(),
+                ping_timeout: pipeline.http_idle_timeout(),
+            },
         }
     }
 }
@@ -158,7 +158,7 @@ async fn keep_alive(
         if connection.quiet.end().is_some() {
             continue;
         }
-        if connection.protocol == Protocol::Grpc && unused >= limits::API_IDLE_TIMEOUT {
+        if connection.protocol == Protocol::Grpc && unused >= connection.pipeline.idle_timeout {
             connection.drain.cancel();
         }
 

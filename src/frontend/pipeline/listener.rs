@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use futures::FutureExt;
@@ -20,7 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use ratoon_model::limits::{self, KIB};
+use ratoon_model::limits::KIB;
 use ratoon_model::types::Failure;
 use ratoon_net::{IdleStream, Slot, accept_tcp};
 use ratoon_node::meters;
@@ -41,11 +40,6 @@ use super::exchange::Arrival;
 use super::{Connection, Exchange, Pipeline, Protocol, http2};
 use crate::ListenError;
 
-/// The idle timeout for gRPC. A live client answers pings, or reads bytes, more often than this.
-const GRPC_IDLE: Duration = limits::API_IDLE_TIMEOUT;
-/// The idle timeout for HTTP. It is longer than the minute after which load balancers close an idle
-/// connection: if the node closed it first, they could send a request into the closing connection.
-pub(super) const HTTP_IDLE: Duration = Duration::from_secs(75);
 /// The size limit for the head of a request. A URL may have several percent-encoded keys.
 pub(super) const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB;
 /// The start of the HTTP/2 preface, which no HTTP/1 request has.
@@ -164,10 +158,12 @@ impl Listener {
         socket: TcpStream,
     ) -> io::Result<Box<dyn Socket>> {
         let socket: Box<dyn Socket> = if self.transport.kind == meters::Protocol::Grpc {
-            Box::new(IdleStream::new(socket, GRPC_IDLE).with_quiet(connection.quiet.clone()))
+            let socket = IdleStream::new(socket, self.pipeline.idle_timeout);
+            Box::new(socket.with_quiet(connection.quiet.clone()))
         } else {
             // Ends the event stream of a peer that has vanished.
-            socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(HTTP_IDLE))?;
+            socket2::SockRef::from(&socket)
+                .set_tcp_user_timeout(Some(self.pipeline.http_idle_timeout()))?;
             Box::new(socket)
         };
         let Some(tls) = self.transport.tls.clone() else { return Ok(socket) };
@@ -212,7 +208,7 @@ impl Listener {
         });
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HTTP_IDLE)
+            .header_read_timeout(self.pipeline.http_idle_timeout())
             .max_buf_size(HTTP_HEAD_BYTES_MAX)
             // Otherwise hyper may copy a response to a buffer of its own, where no budget counts it.
             .writev(true)

@@ -98,6 +98,8 @@ pub(crate) struct Pipeline {
     waiting: Slots,
     /// Unfinished HTTP/2 heads.
     heads: Slots,
+    /// See `Options::idle_timeout`.
+    idle_timeout: Duration,
     log: AccessLog,
     requests: Arc<Requests>,
 }
@@ -107,6 +109,7 @@ impl Pipeline {
         registry: Box<dyn Registry>,
         requests: Arc<Requests>,
         memory: &MemoryPlan,
+        idle_timeout: Duration,
         logger: Logger,
     ) -> Arc<Pipeline> {
         Arc::new(Pipeline {
@@ -116,9 +119,16 @@ impl Pipeline {
             anonymous: Slots::new(limits::ANONYMOUS_CONNECTIONS_MAX, ANONYMOUS_CONNECTION_LIFETIME),
             waiting: Slots::new(ANONYMOUS_WAITING_MAX, limits::ANONYMOUS_REQUEST_TIMEOUT),
             heads: heads::slots(),
+            idle_timeout,
             log: AccessLog::new(logger),
             requests,
         })
+    }
+
+    /// The idle timeout for HTTP. It is longer than that of a load balancer: if the node closed a
+    /// connection first, the balancer could send a request into the closing connection.
+    fn http_idle_timeout(&self) -> Duration {
+        self.idle_timeout * 5 / 4
     }
 }
 

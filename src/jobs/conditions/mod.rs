@@ -104,6 +104,8 @@ pub struct Observation<'a> {
     pub now: CommitTime,
     /// See `ScrubOptions::every`.
     pub scrub_every: Duration,
+    /// See `JobOptions::condition_delay_max`.
+    pub delay_max: Duration,
 }
 
 /// The health conditions that one node reports, and its recent events.
@@ -129,7 +131,7 @@ impl Conditions {
         logger: &Logger,
     ) -> Vec<HealthCondition> {
         let now = observation.local_time.instant;
-        let status = observation.status;
+        let Observation { status, delay_max, .. } = *observation;
         let mut of_node = node::findings(status, observation.local_time);
         of_node.extend(rules.iter().flat_map(|rules| rules.findings_of_node(observation)));
 
@@ -139,13 +141,14 @@ impl Conditions {
             state.and_then(|view| Some((view, cluster::findings(view, observation, rules).ok()?)));
 
         let mut trackers = self.trackers.lock();
-        let mut changes =
-            trackers.of_node.update(now, of_node, |earlier| node::is_undecided(status, earlier));
+        let mut changes = trackers
+            .of_node
+            .update(now, delay_max, of_node, |earlier| node::is_undecided(status, earlier));
         changes.extend(match of_cluster {
-            Some((view, found)) => trackers.of_cluster.update(now, found, |earlier| {
+            Some((view, found)) => trackers.of_cluster.update(now, delay_max, found, |earlier| {
                 rules.iter().any(|it| it.is_undecided(view, observation, earlier).unwrap_or(true))
             }),
-            None => trackers.of_cluster.update(now, Vec::new(), |_| true),
+            None => trackers.of_cluster.update(now, delay_max, Vec::new(), |_| true),
         });
 
         for change in &changes {

@@ -52,13 +52,13 @@ impl Tracked {
         condition
     }
 
-    fn has_ended(&self, now: Instant, found: Option<&Finding>) -> bool {
+    fn has_ended(&self, now: Instant, linger: Duration, found: Option<&Finding>) -> bool {
         use ConditionCode::{ChannelLossy, CommitsSlow, DiskSlow};
         match found {
             Some(found) => found.progress != self.finding.progress,
             None if self.is_undecided => false,
             None if matches!(self.finding.code, ChannelLossy | CommitsSlow | DiskSlow) => {
-                self.last_seen + LINGER <= now
+                self.last_seen + linger <= now
             }
             None => true,
         }
@@ -72,6 +72,7 @@ impl Tracker {
     pub fn update(
         &mut self,
         now: Instant,
+        delay_max: Duration,
         findings: Vec<Finding>,
         is_undecided: impl Fn(&Finding) -> bool,
     ) -> Vec<Change> {
@@ -87,7 +88,9 @@ impl Tracker {
                 && (hidden_by(*code).iter().any(is_found) || is_undecided(&tracked.finding));
         }
 
-        let ended = self.0.extract_if(.., |key, tracked| tracked.has_ended(now, found.get(key)));
+        let linger = LINGER.min(delay_max);
+        let ended =
+            self.0.extract_if(.., |key, tracked| tracked.has_ended(now, linger, found.get(key)));
         let ended = ended.filter(|(_, tracked)| tracked.is_condition);
         let mut changes: Vec<Change> =
             ended.map(|(_, tracked)| Change::Ended(tracked.condition(now))).collect();
@@ -104,7 +107,7 @@ impl Tracker {
                 is_condition: was_condition,
                 is_undecided: false,
             };
-            if !was_condition && tracked.age(now) >= tracked.finding.code.grace() {
+            if !was_condition && tracked.age(now) >= tracked.finding.code.grace().min(delay_max) {
                 tracked.is_condition = true;
                 changes.push(Change::Began(tracked.condition(now)));
             }
@@ -153,6 +156,7 @@ mod tests {
             let found = sign.is_alphanumeric().then(|| finding.clone().unless_changing(progress));
             match tracker.update(
                 Instant::from_millis(second * 1_000),
+                Duration::MAX,
                 Vec::from_iter(found),
                 |_| sign == '?',
             )[..]
@@ -211,17 +215,25 @@ mod tests {
     #[test]
     fn a_condition_that_a_worse_one_hides_ends_with_that_one() {
         let mut tracker = Tracker::default();
-        tracker.update(Instant::ZERO, vec![finding(ConditionCode::DiskFilling)], |_| false);
+        tracker.update(
+            Instant::ZERO,
+            Duration::MAX,
+            vec![finding(ConditionCode::DiskFilling)],
+            |_| false,
+        );
 
-        let changes =
-            tracker
-                .update(Instant::from_millis(1), vec![finding(ConditionCode::DiskFull)], |_| false);
+        let changes = tracker.update(
+            Instant::from_millis(1),
+            Duration::MAX,
+            vec![finding(ConditionCode::DiskFull)],
+            |_| false,
+        );
         assert!(matches!(changes[..], [Change::Began(_)]), "{changes:?}");
         let advised: Vec<_> =
             tracker.conditions(Instant::from_millis(1)).map(|condition| condition.advice).collect();
         assert_eq!(advised, [ConditionCode::DiskFull.advice(), advice::UNDECIDED]);
 
-        let changes = tracker.update(Instant::from_millis(2), Vec::new(), |_| false);
+        let changes = tracker.update(Instant::from_millis(2), Duration::MAX, Vec::new(), |_| false);
         assert!(matches!(changes[..], [Change::Ended(_), Change::Ended(_)]), "{changes:?}");
     }
 }

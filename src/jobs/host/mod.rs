@@ -272,6 +272,7 @@ impl dyn Host {
             local_time: self.local_time(),
             now: self.now(),
             scrub_every: self.options().scrub.every,
+            delay_max: self.options().condition_delay_max,
         };
         let rules: Vec<_> = self.services().iter().filter_map(|it| it.health_rules()).collect();
         self.jobs().conditions.update(&observation, &rules, self.logger())

@@ -13,6 +13,8 @@ pub struct JobOptions {
     pub replications: ReplicationOptions,
     pub ranges: RangeOptions,
     pub scrub: ScrubOptions,
+    /// The upper limit on the time before a health condition is raised or cleared.
+    pub condition_delay_max: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -82,6 +82,9 @@ settings! {
         /// The HTTP API, metrics and probes: TCP address and port. Beyond loopback, the API needs the
         /// section `http`.
         http: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 7403));
+        /// The connection of a client is closed after this long without a sign of life, milliseconds.
+        /// HTTP and S3 get a quarter more, so that a load balancer with this timeout closes first.
+        idle_ms: u64 = 60_000, in 4_000..=3_600_000;
     }
 
     /// The node's name, and the addresses at which others reach it. What is empty is detected.
@@ -191,6 +194,13 @@ settings! {
         /// Limit on what each node reads, bytes per second. It also never reads for more than 5% of
         /// the time.
         bytes_per_second_max: u64 = 16 * MIB as u64, in MIB as u64..=BYTES_MAX;
+    }
+
+    /// Health conditions.
+    health: Health {
+        /// Upper limit on the time for which a problem must last before it is reported, or be absent
+        /// before it is cleared, milliseconds.
+        delay_ms_max: u64 = 30_000, in 0..=30_000;
     }
 
     /// The HTTP API. Its address is `listen.http`.

@@ -511,6 +511,7 @@ fn frontend_options(
         http: Endpoint { address: listen.http, tls: http_tls },
         s3,
         is_behind_tls_proxy: http.behind_tls_proxy,
+        idle_timeout: Duration::from_millis(listen.idle_ms),
         cors_origins: http.origins().map(str::to_owned).collect(),
         memory: config.memory_plan(),
     })
@@ -571,6 +572,7 @@ fn node_options(config: &Config, data: &DataDir) -> Result<Options, Failure> {
                 bytes_per_second: config.scrub.bytes_per_second_max,
                 range_bytes: SCRUB_RANGE_BYTES,
             },
+            condition_delay_max: Duration::from_millis(config.health.delay_ms_max),
         },
         catch_up_wait: Duration::from_millis(raft.catch_up_ms),
         slow_request: (config.log.slow_request_ms > 0)

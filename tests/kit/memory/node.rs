@@ -214,6 +214,7 @@ impl Machine {
                     bytes_per_second: 1 << 20,
                     range_bytes: 4_096,
                 },
+                condition_delay_max: Duration::MAX,
             },
             jobs: JobState::new(ratoon_core::SERVICES),
             logger: Logger::root(slog::Discard, slog::o!()),
