@@ -12,7 +12,7 @@ import pytest
 
 pytest.register_assert_rewrite("nodes", "places", "proxies")
 
-from nodes import LONG, Lab, build_faults  # noqa: E402
+from nodes import LONG, SHORT_TIMEOUTS, Lab, build_faults, unfired_faults  # noqa: E402
 
 TESTS_AT_ONCE = 12
 HEAVY_TESTS_AT_ONCE = 3
@@ -63,12 +63,15 @@ def run(test: pytest.Function, directory: Path, library: Path) -> list[str]:
     """Returns what the test has measured. The directory of a test that fails stays."""
     began = time.monotonic()
     with Lab(directory, library) as lab:
+        if test.get_closest_marker("short_timeouts"):
+            lab.settings |= SHORT_TIMEOUTS
         try:
             test.function(lab, **(test.callspec.params if hasattr(test, "callspec") else {}))
         except Exception as error:
             error.add_note(ends_of_logs(lab))
             raise
     assert lab.proved_codes == {code for marker in test.iter_markers("proves") for code in marker.args}
+    assert unfired_faults(lab.directory) == []
     shutil.rmtree(lab.directory)
     return [*lab.measurements, f"took {time.monotonic() - began:.0f} s"]
 

@@ -287,6 +287,12 @@ pub(crate) fn options() -> ClientOptions {
     }
 }
 
+/// A test hangs if the client waits for one of these timeouts.
+fn patient() -> ClientOptions {
+    let timeout = Duration::from_hours(1);
+    ClientOptions { timeout, attempt_timeout: timeout, outage_timeout: timeout, ..options() }
+}
+
 async fn client_of(node: &Node) -> Client {
     let trust = Trust::new();
     let address = serve(&trust, node).await;
@@ -390,12 +396,8 @@ async fn a_client_leaves_a_hung_node_after_the_connection_timeout() {
     let trust = Trust::new();
     let (_listener, hung) = hung().await;
     let living = serve(&trust, &Node::default()).await;
-    let options = ClientOptions::default();
-    let began = Instant::now();
-    let limit = options.attempt_timeout;
-    let client = Client::connect_with(&trust.profile(&[hung, living]), options).unwrap();
+    let client = Client::connect_with(&trust.profile(&[hung, living]), patient()).unwrap();
     client.put(&users(), "k", "v").await.unwrap();
-    assert!(began.elapsed() < limit / 2, "{:?}", began.elapsed());
 }
 
 #[tokio::test]
@@ -444,13 +446,11 @@ async fn after_a_timeout_a_read_is_unavailable_and_a_write_unknown() {
     let client = client_of(&node).await;
     client.sessions.lease().await.opened(101);
     node.0.lock().unwrap().sessions.insert(101, (0, 0));
-    let hasty = client.with_timeout(Duration::from_millis(300));
-    let began = Instant::now();
+    let hasty = Client { options: patient(), ..client }.with_timeout(Duration::from_millis(300));
     let failure = hasty.get(&users(), "silent").await.unwrap_err();
     assert_eq!(failure.code, Code::Unavailable);
     let failure = hasty.put(&users(), "k", "v").await.unwrap_err();
     assert_eq!(failure.code, Code::OutcomeUnknown);
-    assert!(began.elapsed() < Duration::from_secs(3));
 }
 
 #[tokio::test]
@@ -507,21 +507,19 @@ async fn a_scan_with_unordered_keys_fails_in_both_directions() {
 async fn certificate_problems_are_reported_at_once() {
     let trust = Trust::new();
     let address = serve(&trust, &Node::default()).await;
-    let began = Instant::now();
 
     let other =
         Profile { server_name: "api.other.ratoon".into(), ..Trust::new().profile(&[address]) };
-    let client = Client::connect_with(&other, options()).unwrap();
+    let client = Client::connect_with(&other, patient()).unwrap();
     let failure = client.get(&users(), "k").await.unwrap_err();
     assert_eq!(failure.code, Code::WrongCluster, "{failure}");
 
     let mut profile = trust.profile(&[address]);
     profile.certificate_pem.clear();
     profile.key_pem.clear();
-    let client = Client::connect_with(&profile, options()).unwrap();
+    let client = Client::connect_with(&profile, patient()).unwrap();
     let failure = client.get(&users(), "k").await.unwrap_err();
     assert_eq!(failure.code, Code::Unauthenticated, "{failure}");
-    assert!(began.elapsed() < Duration::from_secs(5));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -437,11 +437,10 @@ async fn hanging_handshakes_do_not_delay_others() {
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     // At this load, the server validates unknown addresses. This dialler passes the validation.
-    let begun = Instant::now();
     let dialler = endpoint(Channel::Raft, &identity(&sponsor, 3));
     dialler.connect(NodeId(1), &address(&server)).await.unwrap();
     assert_eq!(server.accept().await.unwrap().peer(), NodeId(3));
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+    assert!(hanging.iter().any(|attempt| !attempt.is_finished()), "it has waited for the others");
     tokio::time::pause();
     for attempt in hanging {
         let result = attempt.await.unwrap();
@@ -473,13 +472,11 @@ fn peers_of_a_killed_node_learn_of_its_restart_before_the_idle_timeout() {
 
     survivor_runtime.block_on(async {
         let reborn = endpoint_at(Channel::Raft, &victim_identity, listen);
-        let begun = Instant::now();
         let why = here.closed().await;
         assert!(
             matches!(&why, NetError::ConnectionLost(why) if why.contains("restarted")),
             "{why}"
         );
-        assert!(begun.elapsed() < Duration::from_millis(2_500), "{:?}", begun.elapsed());
         drop(reborn);
     });
 }

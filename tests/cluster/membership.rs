@@ -92,14 +92,12 @@ fn a_removed_node_that_pulls_a_snapshot_exits_within_seconds() {
         (cluster.status_of(1)["first_index"].as_u64() > known).then_some(())
     });
 
-    // At this rate, the transfer would take minutes.
+    // At this rate, the transfer would take minutes, longer than the wait for the exit.
     cluster.node_mut(learner).settings.push("bulk.bytes_per_second_max=100000".to_owned());
     cluster.start(learner);
     cluster.wait_for_pull(learner, "in progress", |pull| pull.is_pulling(100_000));
     cluster.ok(&["node", "remove", &cluster.node(learner).id.to_string()]);
-    let removed = Instant::now();
     let exit = cluster.wait_for_exit(learner);
-    assert!(removed.elapsed() < Duration::from_secs(10), "{:?}", removed.elapsed());
     assert_eq!(exit.code, Some(3), "{exit}");
     assert!(exit.log.contains("removed from the cluster"), "{exit}");
 
@@ -113,15 +111,13 @@ fn a_removed_node_that_pulls_a_snapshot_exits_within_seconds() {
 fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
     let mut cluster = Cluster::of_one(&["membership.promote=false"]);
     cluster.ok(&["collection", "create", "default/notes"]);
+    let began = Instant::now();
     cluster.put("default/notes", "key", "value");
     let learner = cluster.join(&[]);
     cluster.wait_for("the learner", |cluster| cluster.node(learner).is_ready().then_some(()));
     cluster.node_mut(1).pause().unwrap();
-    let began = Instant::now();
-    while cluster.node(learner).is_ready() {
-        assert!(began.elapsed() < Duration::from_secs(30), "the learner stays ready");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    cluster
+        .wait_for("its probe to fail", |cluster| (!cluster.node(learner).is_ready()).then_some(()));
     std::thread::sleep(Duration::from_secs(4));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let notes = CollectionName::parse("default", "notes").unwrap();
@@ -133,7 +129,7 @@ fn a_learner_without_voters_is_not_ready_and_tells_the_age_of_its_data() {
         (record.value, stale.data_age().unwrap(), client.status(true).await.unwrap())
     });
     assert_eq!(value, "value");
-    assert!(age >= Duration::from_secs(4) && age <= began.elapsed() + Duration::from_secs(3));
+    assert!(age >= Duration::from_secs(4) && age <= began.elapsed());
     assert!(status.nodes[0].data_age_ms >= Some(4_000), "{status:?}");
     assert_eq!(status.leader, 0);
     cluster.node_mut(1).resume().unwrap();

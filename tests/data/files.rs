@@ -200,11 +200,17 @@ fn knowing_the_digests_of_a_file_gives_no_access_to_it() {
 /// Cuts the connection once during `work`. Returns the bytes that have passed the proxy.
 async fn with_cut(proxy: &TcpProxy, work: impl Future<Output = ()>) -> usize {
     let before = proxy.bytes();
+    let was_cut = std::cell::Cell::new(false);
+    let work = async {
+        work.await;
+        assert!(was_cut.get(), "the work has ended before the cut");
+    };
     tokio::join!(work, async {
         while proxy.bytes() < before + 12 * MIB as u64 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         proxy.cut(true);
+        was_cut.set(true);
         // Long enough for a busy node to store what it has received.
         tokio::time::sleep(Duration::from_secs(3)).await;
         proxy.cut(false);

@@ -27,6 +27,7 @@ fn a_new_node_survives_a_slow_fsync_during_its_install() {
         (cluster.status_of(joiner)["role"] == "NODE_ROLE_FOLLOWER").then_some(())
     });
 
+    assert!(cluster.directory().join("sync_ms.fired").exists(), "no fsync was slow");
     let log = cluster.node(joiner).log_since_start();
     assert!(!log.contains("was lost"), "{log}");
 }

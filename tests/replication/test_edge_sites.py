@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from nodes import COLLECTION, Relay, host_and_port, wait_for
+from nodes import COLLECTION, IDLE_SECONDS, Relay, host_and_port, wait_for
 
 
 def test_a_site_that_boots_in_1970_serves_its_clients(lab):
@@ -146,6 +146,7 @@ def test_mirrors_use_the_proxy_of_their_node(lab):
 
 
 @pytest.mark.slow
+@pytest.mark.short_timeouts
 def test_an_idle_site_is_silent_between_its_heartbeats_and_a_change_does_not_wait_for_one(lab):
     centre, site, relay = lab.centre_and_site()
     site.ok("remote set centre --heartbeat 10m")
@@ -155,10 +156,8 @@ def test_an_idle_site_is_silent_between_its_heartbeats_and_a_change_does_not_wai
     def is_silent() -> bool:
         """For longer than a node lets any other connection be silent."""
         sent = relay.client_bytes()
-        return not any(time.sleep(1) or relay.client_bytes() != sent for _ in range(70))
+        return not any(time.sleep(1) or relay.client_bytes() != sent for _ in range(2 * IDLE_SECONDS))
 
-    # The connections of the first copies are closed after a minute.
-    time.sleep(70)
     wait_for("silence", is_silent)
     for cluster in (centre, site):
         assert not [code for code, count in cluster.nodes[0].conditions().items() if count and "mirror" in code]

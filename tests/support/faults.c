@@ -6,12 +6,15 @@
 //   clock_seconds    is added to the real time
 //   ballast_bytes    memory that the process keeps resident
 //
+// A fault that takes effect creates the file NAME.fired beside its own.
+//
 // With $FAULTS_SLOW_FILE, sync_ms delays only the first sync of a file whose path contains that text.
 //
 // Bytes on a socket that begin with PANIC cause a panic in the library that reads them.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -38,6 +41,15 @@ static long read_fault(const char *name) {
     return value;
 }
 
+static void note_fired(const char *name, atomic_flag *was_noted) {
+    if (atomic_flag_test_and_set(was_noted)) return;
+    char path[4096];
+    snprintf(path, sizeof path, "%s/%s.fired", getenv("FAULTS_DIRECTORY"), name);
+    close(open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644));
+}
+
+#define FIRED(name) do { static atomic_flag was_noted = ATOMIC_FLAG_INIT; note_fired(name, &was_noted); } while (0)
+
 static void resize_ballast(long bytes) {
     static void *ballast;
     static long held_bytes;
@@ -45,6 +57,7 @@ static void resize_ballast(long bytes) {
     if (held_bytes) munmap(ballast, held_bytes);
     if (bytes) ballast = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
     held_bytes = bytes;
+    if (bytes && ballast != MAP_FAILED) FIRED("ballast_bytes");
 }
 
 static void load_faults(void) {
@@ -82,20 +95,30 @@ static int is_slow(int file) {
 
 // Waits in steps, so that a sync that hangs returns as soon as the fault ends.
 static int delay_sync(int file) {
-    if (!is_slow(file)) return 0;
+    if (!sync_ms || !is_slow(file)) return 0;
+    FIRED("sync_ms");
     for (long waited_ms = 0; waited_ms < sync_ms; waited_ms += SYNC_STEP_MS) usleep(SYNC_STEP_MS * 1000);
     return 0;
 }
 
 // By default the real sync is left out, because a busy disk must not look like a fault.
-int fsync(int file) { return real_sync ? syscall(SYS_fsync, file) : delay_sync(file); }
+static int sync_file(long call, int file) {
+    if (!real_sync) return delay_sync(file);
+    FIRED("real_sync");
+    return syscall(call, file);
+}
 
-int fdatasync(int file) { return real_sync ? syscall(SYS_fdatasync, file) : delay_sync(file); }
+int fsync(int file) { return sync_file(SYS_fsync, file); }
+
+int fdatasync(int file) { return sync_file(SYS_fdatasync, file); }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
     // The allocator asks for the time before the constructor has run.
     int result = real_clock_gettime ? real_clock_gettime(clock, time) : syscall(SYS_clock_gettime, clock, time);
-    if (result == 0 && clock == CLOCK_REALTIME) time->tv_sec += clock_seconds;
+    if (result == 0 && clock == CLOCK_REALTIME && clock_seconds) {
+        time->tv_sec += clock_seconds;
+        FIRED("clock_seconds");
+    }
     return result;
 }
 

@@ -32,6 +32,11 @@ LONG = bool(os.environ.get("LONG"))
 SETTINGS = {"raft.election_ticks": 60}
 """A busy machine must not cause elections."""
 
+SHORT_TIMEOUTS = {"health.delay_ms_max": 2_000, "listen.idle_ms": 8_000}
+"""For tests that wait until a condition is reported, or a connection is closed."""
+
+IDLE_SECONDS = SHORT_TIMEOUTS["listen.idle_ms"] // 1_000
+
 COLLECTION = "prod/items"
 
 
@@ -111,6 +116,14 @@ class Faults:
         for name, value in faults.items():
             (self.directory / "new").write_text(str(value))
             (self.directory / "new").replace(self.directory / name)
+            if value:
+                (self.directory / f"{name}.injected").touch()
+
+
+def unfired_faults(directory: Path) -> list[Path]:
+    """The faults below a directory that were injected, but have never taken effect."""
+    injected = [*directory.glob("*/*.injected"), *directory.glob("*/*/*.injected")]
+    return [path for path in injected if not path.with_suffix(".fired").exists()]
 
 
 class Lab:
@@ -122,6 +135,8 @@ class Lab:
         self.clusters: list[Cluster] = []
         self.environment = {"RATOON_YES": "1"}
         """For all nodes and commands."""
+        self.settings = dict(SETTINGS)
+        """For the nodes of all later clusters."""
         self.begun_codes: set[str] = set()
         self.proved_codes: set[str] = set()
         self.measurements: list[str] = []
@@ -207,7 +222,7 @@ class Cluster:
 
     def __init__(self, lab: Lab, name: str, settings: dict | None = None, disk_bytes: int = 0, has_s3: bool = False):
         self.lab, self.name, self.disk_bytes, self.has_s3 = lab, name, disk_bytes, has_s3
-        self.settings = SETTINGS | (settings or {})
+        self.settings = lab.settings | (settings or {})
         self.directory = lab.directory / name
         self.directory.mkdir()
         self.number = lab.ask("new_cluster", directory=self.directory)
@@ -291,9 +306,6 @@ class Cluster:
         self.ok("backup key backup.key")
         self.ok("backup schedule --key-file backup.key", store)
         return store
-
-    def wait_for_report_of_mirror(self) -> None:
-        wait_for("a mirror to report", lambda: "ratoon_remote_mirror_lag_seconds{" in self.nodes[0].call("GET /metrics"))
 
     def connect_to(self, remote: Cluster) -> Relay:
         """Adds a remote under its name. There, this cluster is a client under its own name."""

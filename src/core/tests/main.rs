@@ -8,6 +8,7 @@ mod commands;
 mod entries;
 mod floods;
 mod fuzz;
+mod health;
 mod keys;
 mod log;
 mod namesakes;

@@ -113,13 +113,11 @@ async fn urgent_frames_pass_while_appends_are_backed_up() {
     // Fill the flow control window of appends.
     tokio::time::sleep(2 * URGENT_STREAM_AGE_MAX).await;
 
-    let begun = Instant::now();
     sender.peers.send(NodeId(2), Class::Urgent, Bytes::from_static(b"heartbeat"));
     let _initial = connection.accept_uni().await.unwrap();
     let mut urgent = connection.accept_uni().await.unwrap();
     let frame = tokio::time::timeout(PATIENCE, urgent.read_frame(MIB)).await.unwrap().unwrap();
     assert_eq!(frame.unwrap(), &b"heartbeat"[..]);
-    assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
     drop(appends);
 }
 

@@ -1,4 +1,5 @@
-"""Triggers every health condition of docs/reference/conditions.md on real nodes, and clears it again."""
+"""Triggers the health conditions that depend on what a real process measures, and clears them again.
+src/core/tests/health.rs tests the rules of all conditions in memory."""
 
 import contextlib
 import os
@@ -14,14 +15,9 @@ import pytest
 from nodes import COLLECTION, DAY_SECONDS, MIB, Cluster, Faults, Lab, Node, host_and_port, repeating, unusable, wait_for
 from places import begins, ends, proves
 
+pytestmark = pytest.mark.short_timeouts
+
 FOR_EVER_MS = 3_600_000
-
-
-def test_every_code_has_a_scenario(lab):
-    tests = [test for name, test in globals().items() if name.startswith("test_")]
-    markers = [marker for test in tests for marker in getattr(test, "pytestmark", [])]
-    proved = {code for marker in markers if marker.name == "proves" for code in marker.args}
-    assert proved == set(lab.cluster().nodes[0].conditions())
 
 
 # Nodes and the network
@@ -209,34 +205,9 @@ def test_a_client_sends_too_much_at_once(lab):
     ends(cluster, "client_overloading")
 
 
-@proves("quota_reached")
-def test_a_namespace_reaches_its_quota(lab):
-    cluster = lab.cluster()
-    cluster.put(random.randbytes(100_000))
-    cluster.ok("namespace set prod --quota 100KB")
-    begins(cluster, "quota_reached")
-    cluster.ok("namespace set prod --quota none")
-    ends(cluster, "quota_reached")
-
-
-@proves("watch_lost")
-def test_a_named_watch_exceeds_its_size(lab):
-    cluster = lab.cluster()
-    cluster.ok(f"collection set {COLLECTION} --history 0s")
-    cluster.ok(f"watch {COLLECTION} --name reader --max-size 1 --no-follow")
-    with cluster.writing():
-        begins(cluster, "watch_lost")
-    cluster.ok("watch prod --name reader --drop")
-    ends(cluster, "watch_lost")
-
-
 @proves("upgrade_unfinalized")
 def test_a_cluster_runs_below_the_level_of_its_release(lab):
-    cluster = lab.cluster()
-    (node,) = cluster.nodes
-    node.stop()
-    node.program += "-faulty"
-    node.start()
+    cluster = lab.cluster(settings={"bootstrap.feature_level": 4})
     begins(cluster, "upgrade_unfinalized")
     cluster.ok("cluster upgrade --finalize")
     ends(cluster, "upgrade_unfinalized")
@@ -268,10 +239,8 @@ def test_a_site_was_off_for_a_night(lab):
 @proves("clock_jumped", "scrub_overdue")
 def test_a_site_was_off_for_weeks_and_scrubs_slowly(lab):
     cluster = lab.cluster(settings={"scrub.bytes_per_second_max": MIB})
-    # The scrub that is due then takes four times the grace period of the health condition.
-    # On a busy machine, one upload of this size can outlast its deadline.
-    for number in range(4):
-        cluster.put_file(30 * MIB, f"file-{number}")
+    # The scrub that is due then takes much longer than the delay of the health condition.
+    cluster.put_file(30 * MIB)
     cluster.nodes[0].restart_after(20 * DAY_SECONDS)
     begins(cluster, "clock_jumped")
     cluster.ok("cluster clock confirm")
@@ -497,104 +466,14 @@ def test_the_store_of_the_backups_disappears(lab):
         ends(cluster, "backup_failing")
 
 
-@proves("restore_points_lost")
-def test_the_store_of_the_backups_loses_its_objects(lab):
-    cluster = lab.cluster()
-    store = cluster.schedule_backups()
-    for path in (store / "data").iterdir():
-        path.unlink()
-    cluster.ok("backup create", store)
-    begins(cluster, "restore_points_lost")
-    cluster.ok("backup prune --keep 0s", store)
-    ends(cluster, "restore_points_lost")
-
-
-@proves("backup_late")
-def test_the_first_backup_is_too_slow(lab):
-    cluster = lab.cluster()
-    cluster.put_file(8 * MIB)
-    cluster.ok("backup key backup.key")
-    store = lab.directory / "backups"
-    store.mkdir()
-    cluster.begin("backup schedule --key-file", cluster.directory / "backup.key", "--rate=20KB", store)
-    begins(cluster, "backup_late")
-    cluster.ok("backup forget", store)
-    ends(cluster, "backup_late")
-
-
 # Mirrors
 
 
-@pytest.mark.slow
-@proves("mirror_disconnected", "mirror_behind")
+@proves("mirror_disconnected")
 def test_a_site_is_cut_off(lab):
-    centre, site, relay = lab.centre_and_site()
+    _, site, relay = lab.centre_and_site()
     site.ok("mirror create centre:prod copy")
-    centre.wait_for_report_of_mirror()
     relay.set_cut(True)
     begins(site, "mirror_disconnected")
-    begins(centre, "mirror_behind")
     relay.set_cut(False)
     ends(site, "mirror_disconnected")
-    ends(centre, "mirror_behind")
-
-
-@pytest.mark.slow
-@proves("mirror_lagging")
-def test_a_mirror_is_too_slow_for_the_changes(lab):
-    centre, site, _ = lab.centre_and_site()
-    site.ok("mirror create centre:prod copy --rate 20KB")
-    centre.put_file(8 * MIB)
-    begins(site, "mirror_lagging")
-    site.ok("mirror create centre:prod copy --rate 100MB")
-    ends(site, "mirror_lagging")
-
-
-@proves("copy_failed")
-def test_a_write_to_a_copy_stops_its_pushes(lab):
-    centre, site, _ = lab.centre_and_site()
-    push = f"push {COLLECTION} centre:prod/copy"
-    site.ok(push)
-    centre.ok("put prod/copy booked 1")
-    assert site.run(push).returncode != 0
-    for cluster, target in ((site, "centre:prod/copy"), (centre, "prod/copy")):
-        begins(cluster, "copy_failed")
-        cluster.ok(f"mirror drop {target}")
-        ends(cluster, "copy_failed")
-
-
-@proves("mirror_empty", "mirror_failing", "mirror_diverged")
-def test_a_mirror_begins_slowly_loses_its_grant_and_then_its_source(lab):
-    centre, site, _ = lab.centre_and_site()
-    centre.put_file(4 * MIB)
-    site.ok("mirror create centre:prod copy --rate 20KB --no-wait")
-    begins(site, "mirror_empty")
-    site.ok("mirror create centre:prod copy --rate 100MB")
-    ends(site, "mirror_empty")
-
-    centre.ok("client set site --grant other=read")
-    begins(site, "mirror_failing")
-    centre.ok("client set site --grant admin")
-    ends(site, "mirror_failing")
-
-    centre.ok(f"collection drop {COLLECTION}")
-    centre.ok("namespace drop prod")
-    centre.ok("namespace create prod")
-    begins(site, "mirror_diverged")
-    site.ok("mirror drop copy --force")
-    ends(site, "mirror_diverged")
-
-
-@proves("source_unfenced", "source_fenced")
-def test_a_mirror_is_promoted_by_force_and_its_source_returns(lab):
-    centre, site, relay = lab.centre_and_site()
-    site.ok("mirror create centre:prod copy")
-    relay.set_cut(True)
-    site.ok("mirror promote copy --force")
-    begins(site, "source_unfenced")
-    relay.set_cut(False)
-    ends(site, "source_unfenced")
-    begins(centre, "source_fenced")
-    centre.connect_to(site)
-    centre.ok("mirror create site:copy prod")
-    ends(centre, "source_fenced")

@@ -109,3 +109,4 @@ def test_a_mirror_hides_a_record_while_its_source_is_unreachable(lab):
     relay.set_cut(True)
     site.nodes[0].restart_after(DAY_SECONDS // 2)
     assert [line.split()[0] for line in site.ok("scan prod/codes").splitlines()] == ["week"]
+    wait_for("the cut to show", lambda: "disconnected" in site.ok("mirror list"))

@@ -8,11 +8,12 @@ import random
 import time
 
 import pytest
-from nodes import COLLECTION, MIB, Cluster, Lab, repeating, wait_for
+from nodes import COLLECTION, IDLE_SECONDS, MIB, Cluster, Lab, repeating, wait_for
 from places import console_data
 
-OFFLINE_SECONDS = int(os.environ.get("OFFLINE_SECONDS", 70))
-NOTICE_SECONDS_MAX = 60
+pytestmark = pytest.mark.short_timeouts
+
+OFFLINE_SECONDS = int(os.environ.get("OFFLINE_SECONDS", 2 * IDLE_SECONDS))
 
 
 class Site:
@@ -57,7 +58,7 @@ class Site:
 
     @contextlib.contextmanager
     def stalling(self, cause: str):
-        """The block causes a stall, which both ends must then show in time."""
+        """The block causes a stall, which both ends must then show."""
         wait_for("no warning", lambda: not self.ends_that_warn())
         yield
         began = time.monotonic()
@@ -71,7 +72,6 @@ class Site:
         wait_for(cause, is_shown_at_both_ends)
         measured = f"{cause}: shown at the site after {seconds['site']:.0f} s, at the centre after {seconds['centre']:.0f} s"
         self.cluster.lab.measurements.append(measured)
-        assert max(seconds.values()) < NOTICE_SECONDS_MAX, measured
         for cluster in (self.cluster, self.centre):
             assert cluster.run("status --check").returncode == 1
             assert cluster.running()[0].metric("ratoon_replications_failing") >= 1

@@ -4,19 +4,15 @@ import itertools
 import re
 import socket
 import string
-import time
 
 import pytest
-from nodes import COLLECTION, ROOT, wait_for
+from nodes import COLLECTION, IDLE_SECONDS, ROOT, wait_for
 from target import Target
 from wire import S3, Grpc, GrpcCall, Http, Identity, begin_http2, connect
 
 pytestmark = pytest.mark.heavy
 
 UNFINISHED_MAX = 64
-# The deadlines, and a margin.
-HTTP2_SECONDS = 15 + 10
-HTTP1_SECONDS = 75 + 10
 # Types and flags of HTTP/2 frames.
 HEADERS, PUSH_PROMISE, CONTINUATION = 1, 5, 9
 END_STREAM = 1
@@ -56,10 +52,9 @@ def still_open(sockets: list[socket.socket]) -> list[socket.socket]:
     return list(filter(is_open, sockets))
 
 
-def assert_closed_by(deadline: float, held: dict[str, list[socket.socket]]) -> None:
-    while (left := [name for name, sockets in held.items() if still_open(sockets)]) and time.monotonic() < deadline:
-        time.sleep(0.2)
-    assert left == []
+def wait_until_closed(held: dict[str, list[socket.socket]]) -> None:
+    for name, sockets in held.items():
+        wait_for(f"the end of the connections with {name}", lambda: not still_open(sockets))
 
 
 @pytest.mark.parametrize("port", ["grpc", "http"])
@@ -70,23 +65,24 @@ def test_only_a_few_http2_heads_or_trailers_can_be_unfinished_and_not_for_long(l
         sockets = [lab.cleanup.enter_context(begin_upload(port, target.honest)) for _ in range(UNFINISHED_MAX + 20)]
         for opened in sockets:
             opened.sendall(unfinished_block(kind, stream, fields=400))
-        began = time.monotonic()
         held[name] = sockets
         wait_for(f"the eviction of {name}", lambda: len(still_open(sum(held.values(), []))) <= UNFINISHED_MAX)
-        assert still_open(sockets) and time.monotonic() < began + 10, "they were evicted, and have not timed out"
+        assert still_open(sockets), "they were evicted, and have not timed out"
 
     # The attack keeps out no head that needs several frames.
     with connect(target.addresses["http"]) as opened:
         head = [*upload_head(target.honest), ("long", "#" * 40_000)]
         assert GrpcCall(opened, head, b"1").read().headers[":status"].startswith("2")
-    assert_closed_by(began + HTTP2_SECONDS, held)
+    wait_until_closed(held)
 
 
-def test_unfinished_http1_heads_and_trailers_have_a_size_limit_and_a_deadline(lab):
+@pytest.mark.parametrize("size", [1000, 140_000])
+def test_unfinished_http1_heads_and_trailers_have_a_size_limit_and_a_deadline(lab, size):
+    # No deadline can close a large one while the test waits.
+    lab.settings["listen.idle_ms"] = 3_600_000 if size > 1000 else 1000 * IDLE_SECONDS
     target = Target(lab)
     chunked = {"transfer-encoding": "chunked"}
     with_length = chunked | {"x-amz-decoded-content-length": "1"}
-    began = time.monotonic()
     held = {}
     for port, first, upload in [
         ("http", Http("", "GET", PATH), Http("", "PUT", PATH, headers=chunked)),
@@ -97,13 +93,11 @@ def test_unfinished_http1_heads_and_trailers_have_a_size_limit_and_a_deadline(la
             ("head", first.serialized(target.honest) + b"GET / HTTP/1.1\r\n"),
             ("trailers", upload.serialized(target.honest) + b"1\r\nx\r\n0\r\n"),
         ]:
-            small, large = (lab.cleanup.enter_context(connect(target.addresses[port])) for _ in range(2))
-            small.sendall(start + b"a: " + b"x" * 1000)
-            large.sendall(start + b"a: " + b"x" * 140_000)
-            assert_closed_by(time.monotonic() + 10, {f"large {name} at {port}": [large]})
-            held[f"{name} at {port}"] = [small]
-    assert all(map(still_open, held.values()))
-    assert_closed_by(began + HTTP1_SECONDS, held)
+            opened = lab.cleanup.enter_context(connect(target.addresses[port]))
+            opened.sendall(start + b"a: " + b"x" * size)
+            held[f"{name} at {port}"] = [opened]
+    assert size > 1000 or all(map(still_open, held.values()))
+    wait_until_closed(held)
 
 
 def test_nothing_listens_beside_the_pipeline():

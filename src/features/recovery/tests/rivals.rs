@@ -22,13 +22,14 @@ fn deliver(request: AnnounceTakeOverRequest, to: &Cluster) {
 }
 
 fn accepts_writes(cluster: &Cluster) -> bool {
-    match cluster.run(put_to("c", "probe", "1")) {
-        Ok(_) => true,
-        refused => {
-            assert_refused(refused, Code::ReadOnly);
-            false
-        }
+    let written = cluster.run(put_to("c", "probe", "1"));
+    let is_reported = cluster.health_conditions().iter().any(|it| it.code == "rival_take_over");
+    if is_reported {
+        assert_refused(written, Code::ReadOnly);
+    } else {
+        written.unwrap();
     }
+    !is_reported
 }
 
 fn rotation(cluster: &Cluster) -> Command {
