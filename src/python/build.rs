@@ -1,7 +1,8 @@
-//! Generates the Python source of the API's messages and unary methods. The native module contains
-//! it, and `build-wheel` puts it into the package.
+//! Generates the Python source of the API's messages and unary methods, and derives the blocking API
+//! from the one for asyncio, so that the two cannot differ. `pyproject.toml` adds them to the package.
 
 use protox::prost_reflect::{FieldDescriptor, FileDescriptor, MessageDescriptor};
+use regex::Regex;
 
 include!("../../proto/compile.rs");
 
@@ -33,6 +34,23 @@ class AsyncApi:
         return await run(self._connection.native.call(method, request))
 "#;
 
+const ASYNC_API: &str = "ratoon/_api_async.py";
+
+/// Patterns in a module for asyncio, and what replaces them in its blocking twin.
+const BLOCKING: [(&str, &str); 8] = [
+    (
+        r"\A.*",
+        r#""""The blocking API. It is generated from the one for asyncio: do not edit it.""""#,
+    ),
+    (r"\basync (def|with|for)\b", "$1"),
+    (r"\bawait ", ""),
+    (r"\bAsync([A-Z])", "$1"),
+    (r"__a(enter|exit|iter|next)__", "__${1}__"),
+    (r"\b_(io|rpc)_async\b", "_${1}_blocking"),
+    (r"\bStopAsyncIteration\b", "StopIteration"),
+    (r"\baclose\b", "close"),
+];
+
 fn main() -> Built<()> {
     let pool = compile(&["ratoon/v1"])?.descriptor_pool();
     let mut types = MESSAGES_HEAD.to_owned();
@@ -46,7 +64,19 @@ fn main() -> Built<()> {
 
     let unary = Rpc::all(&pool)?.into_iter().filter(Rpc::is_unary);
     let methods: String = unary.map(|rpc| method(&rpc)).collect();
-    generate("_rpc_async.py", METHODS_HEAD.to_owned() + &methods)
+    let methods = METHODS_HEAD.to_owned() + &methods;
+    generate("_rpc_async.py", methods.clone())?;
+    generate("_rpc_blocking.py", blocking(methods)?)?;
+
+    println!("cargo::rerun-if-changed={ASYNC_API}");
+    generate("_api_blocking.py", blocking(std::fs::read_to_string(ASYNC_API)?)?)
+}
+
+fn blocking(mut source: String) -> Built<String> {
+    for (pattern, replacement) in BLOCKING {
+        source = Regex::new(pattern)?.replace_all(&source, replacement).into_owned();
+    }
+    Ok(source)
 }
 
 /// A class could not have the field `from`.

@@ -22,13 +22,4 @@ mod _native {
     use super::handles::{Items, Lock, Reader, Writer};
     #[pymodule_export]
     use super::load::Input;
-
-    /// The modules that `build.rs` has generated, for `build-wheel`.
-    #[pyo3::pyfunction]
-    fn generated_modules() -> [(&'static str, &'static str); 2] {
-        [
-            ("v1.py", include_str!(concat!(env!("OUT_DIR"), "/v1.py"))),
-            ("_rpc_async.py", include_str!(concat!(env!("OUT_DIR"), "/_rpc_async.py"))),
-        ]
-    }
 }

@@ -1,4 +1,4 @@
-"""The API, written once for asyncio. `build-wheel` derives the blocking API from this file."""
+"""The API, written once for asyncio. `build.rs` derives the blocking API from this file."""
 
 from __future__ import annotations
 

@@ -8,7 +8,6 @@ T = TypeVar("T", covariant=True)
 Fields = tuple[Any, ...]
 Bounds = tuple[bytes, bytes, bytes]
 
-def generated_modules() -> list[tuple[str, str]]: ...
 
 class Call(Generic[T]):
     def wait(self) -> T: ...
