@@ -12,7 +12,7 @@ TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # people install, which packages and benchmarks always use, and PROFILE=ci against that of .ci/run. See
 # docs/decisions/0001-two-profiles.md.
 PROFILE ?= dev
-ifneq ($(filter build package% deploy-test bench%,$(MAKECMDGOALS)),)
+ifneq ($(filter build package% install-test deploy-test bench%,$(MAKECMDGOALS)),)
   override PROFILE := release
 endif
 
@@ -43,7 +43,7 @@ endif
 SIMULATION := --package ratoon-simulation
 # With the workspace's own features of its dependencies, so that they are not compiled again.
 LIBRARY = --package ratoon-snapshot --package workspace-hack $(FEATURES)
-LIBRARY_TESTS := --test library --test simulation --example sqlite --example directory
+LIBRARY_TESTS := --lib --test library --test simulation --example sqlite --example directory
 FEATURES := --features ratoon-snapshot/raft-rs,ratoon-snapshot/openraft-0-9,ratoon-snapshot/openraft-0-10,ratoon-snapshot/azure,ratoon-snapshot/s3,ratoon-snapshot/testing-quic
 
 export PROPTEST_DISABLE_FAILURE_PERSISTENCE := true
@@ -69,17 +69,18 @@ build: binary ## Build the binary `ratoon` for production.
 binary: prepare
 	$(BUILD) --bin ratoon
 
-wheel: prepare ## Build the wheel of the Python package. For production: PROFILE=release.
+wheel: prepare ## Build the wheel of the Python client. For production: PROFILE=release.
 	@.ci/prepare python
-	$(BUILD) --package ratoon --package ratoon-python
-	@wheel=$$(src/python/build-wheel "$(BIN)/libratoon_python.so" "$(BIN)/wheels"); echo "built: $$wheel"
+	@rm -rf "$(BIN)/wheels"
+	"$$(.ci/venv src/python/requirements.txt)/bin/maturin" build --profile $(PROFILE) --manifest-path src/python/Cargo.toml \
+	  --out "$(BIN)/wheels"
 
-PACKAGING = "$(BIN)/ratoon" "$(BIN)/libratoon_python.so" "$(TARGET)/packages"
+PACKAGING = "$(BIN)/ratoon" "$(BIN)"/wheels/*.whl "$(TARGET)/packages"
 
 # Packages always contain RocksDB compiled from source.
-package: prepare ## Build a tarball, a Debian package, a wheel with the program, and a container image.
+package: wheel ## Build a tarball, a Debian package, a wheel with the program, and a container image.
 	@.ci/prepare package
-	env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC $(BUILD) --package ratoon --package ratoon-python
+	env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC $(BUILD) --bin ratoon
 	src/packaging/build $(PACKAGING)
 
 book: ## Build the documentation as a site with search, and check its links.
@@ -88,19 +89,26 @@ book: ## Build the documentation as a site with search, and check its links.
 
 # ---- Tests
 
+SERVER_TESTS := --workspace $(addprefix --exclude ,$(TESTERS) librocksdb-sys ratoon-python ratoon-snapshot) --lib --test in_memory --test integration
+
 test: prepare ## Run the fast unit tests, and each feature once on real nodes. Or any by name: ARGS=locks.
-	@.ci/prepare tests
-	$(TEST) --workspace $(addprefix --exclude ,$(TESTERS)) --lib --test in_memory --test integration \
-	  $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
+	@.ci/prepare $(if $(ARGS),slow-tests,tests)
+	$(TEST) $(SERVER_TESTS) $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
-test-all: test test-slow library test-simulation ## Run all tests in Rust, including the slow ones.
+test-all: test test-memory test-nodes test-testers library test-simulation ## Run all tests in Rust, including the slow ones.
 
-# What `make test` leaves out.
-test-slow: prepare
+# The slow tests that need no real nodes.
+test-memory: prepare
+	$(TEST) $(SERVER_TESTS) $(SLOW) --run-ignored only -E 'not binary(integration)'
+
+# The tests on real nodes that `make test` leaves out.
+test-nodes: prepare
 	@.ci/prepare slow-tests
-	cargo test $(FLAGS) --doc --quiet
-	$(TEST) $(SLOW) --run-ignored only -E 'not package(ratoon-simulation) & not binary(library)'
-	$(TEST) $(SLOW) -E 'not default() $(foreach tester,$(TESTERS),| package($(tester)))'
+	$(TEST) $(SERVER_TESTS) $(SLOW) --run-ignored all -E 'binary(integration) & not default()'
+
+test-testers: prepare
+	$(TEST) $(SLOW) $(addprefix --package ,$(TESTERS))
+	$(TEST) $(SLOW) $(addprefix --package ,$(filter-out ratoon-simulation,$(TESTERS))) --run-ignored only --no-tests pass
 
 test-simulation: prepare
 	$(ALONE) $(NEXTEST) --cargo-profile $(SIMULATION_PROFILE) $(SLOW) $(SIMULATION) --lib --test campaigns --run-ignored only
@@ -113,25 +121,25 @@ library:
 library-servers:
 	cargo test $(FLAGS) $(LIBRARY) --test library -- --ignored servers::$(ARGS)
 
-# Installs and builds everything that the tests of CI run.
-test-build: wheel faulty
-	@.ci/prepare slow-tests
-	@.ci/prepare pytest
-	@.ci/venv tests/requirements.txt >/dev/null
-	@tests/replication/stores/install >/dev/null
-	@tests/operations/proxies/install >/dev/null
-	cargo test $(FLAGS) $(LIBRARY) $(LIBRARY_TESTS) --no-run
-	cargo test $(FLAGS) --tests --no-run
-	$(BUILD) --bin ratoon-chaos
-	$(BUILD) $(LIBRARY) --example bucket
-	$(ALONE) cargo build --locked --profile $(SIMULATION_PROFILE) $(SIMULATION)
+# Builds everything that the gate of CI runs.
+test-build: wheel
+	$(BUILD) --bin ratoon --bin ratoon-sim
+	cargo test $(FLAGS) $(SERVER_TESTS) --no-run
 
-pytest: wheel faulty ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
+PYTEST = RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt python -m pytest -q
+
+pytest: binary wheel ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
 	$(BUILD) $(LIBRARY) --example bucket
 	$(BUILD) --bin ratoon-chaos
-	RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt \
-	  python -m pytest -q $(if $(filter tests/%,$(ARGS)),,tests) $(ARGS)
+	$(PYTEST) $(if $(filter tests/%,$(ARGS)),,tests) $(ARGS)
+
+# Each interface on real nodes, and the way of a health condition to the places that show it.
+test-interfaces: binary wheel
+	$(PYTEST) tests/interfaces/applications/test_interfaces.py \
+	  tests/interfaces/clients/test_clients.py \
+	  tests/operations/health/test_conditions.py::test_the_clock_of_one_machine_is_ahead \
+	  tests/operations/health/test_conditions.py::test_a_site_is_cut_off
 
 simulation: prepare ## Simulate SEEDS=100 worlds. Arguments: ARGS='--seed 7 --trace'.
 	$(ALONE) cargo run --locked --profile $(SIMULATION_PROFILE) $(SIMULATION) -- --seeds $(SEEDS) $(ARGS)
@@ -183,6 +191,9 @@ package-test: package
 	@.ci/prepare package-test
 	tests/operations/packages/run $(PACKAGING) $(ARGS)
 
+install-test: package
+	tests/operations/packages/installs "$(TARGET)/packages"
+
 # raft needs protoc for its `prost-codec`.
 library-package:
 	@.ci/prepare protoc
@@ -202,15 +213,19 @@ release-check: ## Run the long form of every check, and test the packages. It co
 
 # ---- Lints
 
-verify: lint test ## Check format, clippy, rustdoc and licences, and run the tests. Never writes to the tree.
+verify: lint test ## Check format, lints and licences, and run the tests. Never writes to the tree.
 
 lint: prepare
 	@.ci/prepare python
+	.ci/lint-scripts
 	cargo fmt --all --check
 	.ci/same-features
 	chaos/bugs/run --check
 	$(DENY) check bans licenses sources
-	cargo clippy $(FLAGS) $(FEATURES) --all-targets -- -D warnings
+	cargo clippy $(FLAGS) $(FEATURES) --all-targets --keep-going -- -D warnings
+
+rustdoc: prepare
+	cargo test $(FLAGS) --doc --quiet
 	RUSTDOCFLAGS='-D warnings' cargo doc $(FLAGS) $(FEATURES) --no-deps
 
 advisories:

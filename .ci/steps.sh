@@ -47,6 +47,18 @@ steps() {
   for name; do step "$name"; done
 }
 
+# Runs the steps that `plan` prints for these arguments.
+planned_steps() {
+  local plan line
+  if ! plan=$(.ci/plan "$@" 2>"$results/plan.log"); then
+    echo "$results/plan.log" >>"$results/failed"
+    return
+  fi
+  while read -r -u 4 line; do
+    [ -z "$line" ] || eval "step $line"
+  done 4<<<"$plan"
+}
+
 # Repeats the end of each failed step, because the cause is otherwise thousands of lines above. Then prints
 # all verdicts, and the summaries of the test runners. Fails if a step has failed.
 finish() {
@@ -54,7 +66,7 @@ finish() {
   echo
   cat "$results/verdicts"
   echo
-  cat "$results"/pytest*.log | grep -E '^[0-9]+ (passed|failed)'
+  cat "$results"/*.log | grep -E '^[0-9]+ (passed|failed)'
   cat "$results"/test*.log | grep -E '^ *(Summary|FAIL|TIMEOUT|SIG[A-Z]+) \[' | awk '!seen[$0]++' | grep . \
     || echo 'no tests ran: see the errors above'
   [ ! -e "$results/failed" ]
