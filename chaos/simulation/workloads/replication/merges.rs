@@ -41,6 +41,11 @@ impl Merge {
         Merge { began_index, theirs, kind, unknown: BTreeSet::new(), may_conflict: false }
     }
 
+    /// Expects nothing for these keys.
+    pub fn ignoring(self, unknown: BTreeSet<Bytes>) -> Merge {
+        Merge { unknown, ..self }
+    }
+
     /// Records the target's content. Call it before each entry of the merge.
     pub fn observe(&mut self, ours: &Records) {
         let base = match &self.kind {

@@ -14,6 +14,7 @@ use ratoon_core::features::branches::{self, Against, DiffOptions};
 use ratoon_core::features::mirrors;
 use ratoon_core::features::mirrors::messages::Page;
 use ratoon_core::store::catalog;
+use ratoon_core::store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
 use ratoon_core::store::read::{self, log};
 use ratoon_history::random::Random;
 use ratoon_model::kv::View;
@@ -80,6 +81,21 @@ fn scan(
 ) -> Result<(Records, Index), Failure> {
     let page = read::scan(view, name, &ScanOptions { revision, ..ScanOptions::default() })?;
     Ok((page.records.into_iter().map(entry_of).collect(), page.index))
+}
+
+/// The keys of a revision that have a TTL, including those that a step of the clock hides. A merge
+/// copies these, too, and they return if the clock is corrected.
+fn expiring_keys(view: &dyn View, name: &CollectionName, revision: &Revision) -> BTreeSet<Bytes> {
+    let mut keys = BTreeSet::new();
+    let budget = ScanBudget { rows: usize::MAX, bytes: u64::MAX };
+    if let Ok((_, read_view)) = read::read_view::resolve(view, name, revision)
+        && let Ok(mut all) = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)
+    {
+        while let Ok(Next::Record(record)) = all.next() {
+            keys.extend(record.expires.map(|_| record.key));
+        }
+    }
+    keys
 }
 
 /// The keys of the newest revision that a read of the present omits. Only an expiry explains that.
@@ -477,10 +493,12 @@ impl Oracle {
         before: &Content,
         view: &dyn View,
     ) -> Option<(String, Merge)> {
+        let mut expiring = BTreeSet::new();
         let (target, theirs, kind) = match own_command(entry)? {
             Command::Merge(merge) => {
                 let scope: Scope = merge.clone.parse().ok()?;
                 let target = branches::source_of(view, &scope).ok()?.collection()?;
+                expiring = expiring_keys(view, &scope.collection()?, &Revision::Now);
                 let clone = &before[scope.name?.as_str()];
                 let bases = &mut self.clusters[at].bases;
                 if target.namespace.as_str() != NAMESPACE {
@@ -498,7 +516,9 @@ impl Oracle {
             }
             Command::Restore(restore) if restore.revision.is_some() => {
                 let target = restore.scope.parse().ok()?;
-                let theirs = scan(view, &target, revision_in(&restore.revision)).ok()?.0;
+                let revision = revision_in(&restore.revision);
+                expiring = expiring_keys(view, &target, &revision);
+                let theirs = scan(view, &target, revision).ok()?.0;
                 (target, theirs, Kind::Restore)
             }
             Command::BeginLoad(load) => {
@@ -506,7 +526,7 @@ impl Oracle {
             }
             _ => return None,
         };
-        Some((target.name.to_string(), Merge::new(entry.index, theirs, kind)))
+        Some((target.name.to_string(), Merge::new(entry.index, theirs, kind).ignoring(expiring)))
     }
 
     /// Checks the merges after an entry. Returns the collections in which this entry has published
