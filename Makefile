@@ -95,7 +95,7 @@ test: prepare ## Run the fast unit tests, and each feature once on real nodes. O
 	@.ci/prepare $(if $(ARGS),slow-tests,tests)
 	$(TEST) $(SERVER_TESTS) $(if $(ARGS),$(SLOW) --run-ignored all $(ARGS))
 
-test-all: test test-memory test-nodes test-testers library test-simulation ## Run all tests in Rust, including the slow ones.
+test-all: test test-memory test-nodes test-testers library test-simulation rustdoc ## Run all tests in Rust, including the slow ones.
 
 # The slow tests that need no real nodes.
 test-memory: prepare
@@ -208,7 +208,7 @@ arm64: ## Cross-compile the binary for arm64, and run a join and a mirror under 
 	tests/operations/arm64/build $(FLAGS)
 	tests/operations/arm64/run "$(TARGET)/arm64/aarch64-unknown-linux-gnu/$(DIRECTORY)/ratoon"
 
-release-check: ## Run the long form of every check, and test the packages. It continues after an interruption.
+release-check: ## Run every check, and test the packages. It continues after an interruption.
 	.ci/release-check
 
 # ---- Lints

@@ -47,10 +47,10 @@ steps() {
   for name; do step "$name"; done
 }
 
-# Runs the steps that `plan` prints for these arguments.
+# Runs the steps that `plan` prints.
 planned_steps() {
   local plan line
-  if ! plan=$(.ci/plan "$@" 2>"$results/plan.log"); then
+  if ! plan=$(.ci/plan 2>"$results/plan.log"); then
     echo "$results/plan.log" >>"$results/failed"
     return
   fi

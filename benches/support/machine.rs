@@ -47,7 +47,7 @@ impl Machine {
             file_system: file_system(directory),
             load_average: std::array::from_fn(|_| loads.next().unwrap_or(f64::NAN)),
             ratoon: env!("CARGO_PKG_VERSION"),
-            profile: "release: opt-level 3, with overflow checks in our own code",
+            profile: "release: the levels of Cargo.toml, with overflow checks in our own code",
         }
     }
 

@@ -20,72 +20,80 @@ const SCOPE: &str = "default/c";
 type Measure = fn(&mut NodeStatus);
 type Act = fn(&mut Scene);
 
+/// Each code, with a change to the status of a healthy leader that raises it.
 const MEASURED: &[(ConditionCode, Measure)] = &[
-    (NodeUnreachable, |it| it.silent_members = vec![3]),
-    (QuorumAtRisk, |it| it.silent_members = vec![3]),
-    (NoLeader, |it| it.leader = 0),
-    (TooFewVoters, |it| it.voters.truncate(2)),
-    (ChannelBlocked, |it| it.channels[0].set_state(State::Blocked)),
-    (ChannelLossy, |it| it.channels[0].loss = 0.1),
-    (DiskFull, |it| it.spare_disk_bytes = 0),
-    (DiskFilling, |it| it.spare_disk_bytes = GIB),
-    (DiskSlow, |it| it.sync_ms = Some(200)),
-    (RequestPanicked, |it| it.request_panics = 1),
-    (MemoryHigh, |it| it.resident_bytes = 2 * GIB),
-    (CommitsStalled, |it| it.commit_index = 9),
-    (CommitsSlow, |it| it.commit_ms = Some(300)),
-    (ClientOverloading, |it| it.clients[0].overloaded = 1),
-    (DataOld, |it| it.data_age_ms = Some(11_000)),
-    (TransferStalled, |it| it.data_age_ms = None),
-    (ClockWrong, |it| it.clock_ahead_ms = -11_000),
-    (ClockUnconfirmed, |it| it.clock_unconfirmed_ms = 12 * HOUR_MS),
-    (ClockJumped, |it| it.clock_unconfirmed_ms = 200 * HOUR_MS),
-    (CertificateExpiring, |it| it.certificates[0].expires_unix_ms -= 999 * HOUR_MS),
-    (CertificateExpired, |it| it.certificates[0].expires_unix_ms = 1),
-    (ReplicasDisputed, |it| integrity(it).alarm = "two digests".into()),
-    (LogCorrupt, |it| integrity(it).log_corruption = "a checksum".into()),
-    (StateCorrupt, |it| integrity(it).corruption = "a checksum".into()),
-    (RepairFailing, |it| {
-        integrity(it).corruption = "a checksum".into();
-        integrity(it).repair_failure = "no source".into();
+    (NodeUnreachable, |status| status.silent_members = vec![3]),
+    (QuorumAtRisk, |status| status.silent_members = vec![3]),
+    (NoLeader, |status| status.leader = 0),
+    (TooFewVoters, |status| status.voters.truncate(2)),
+    (ChannelBlocked, |status| status.channels[0].set_state(State::Blocked)),
+    (ChannelLossy, |status| status.channels[0].loss = 0.1),
+    (DiskFull, |status| status.spare_disk_bytes = 0),
+    (DiskFilling, |status| status.spare_disk_bytes = GIB),
+    (DiskSlow, |status| status.sync_ms = Some(200)),
+    (RequestPanicked, |status| status.request_panics = 1),
+    (MemoryHigh, |status| status.resident_bytes = 2 * GIB),
+    (CommitsStalled, |status| status.commit_index = 9),
+    (CommitsSlow, |status| status.commit_ms = Some(300)),
+    (ClientOverloading, |status| status.clients[0].overloaded = 1),
+    (DataOld, |status| status.data_age_ms = Some(11_000)),
+    (TransferStalled, |status| status.data_age_ms = None),
+    (ClockWrong, |status| status.clock_ahead_ms = -11_000),
+    (ClockUnconfirmed, |status| status.clock_unconfirmed_ms = 12 * HOUR_MS),
+    (ClockJumped, |status| status.clock_unconfirmed_ms = 200 * HOUR_MS),
+    (CertificateExpiring, |status| status.certificates[0].expires_unix_ms -= 999 * HOUR_MS),
+    (CertificateExpired, |status| status.certificates[0].expires_unix_ms = 1),
+    (ReplicasDisputed, |status| integrity(status).alarm = "two digests".into()),
+    (LogCorrupt, |status| integrity(status).log_corruption = "a checksum".into()),
+    (StateCorrupt, |status| integrity(status).corruption = "a checksum".into()),
+    (RepairFailing, |status| {
+        integrity(status).corruption = "a checksum".into();
+        integrity(status).repair_failure = "no source".into();
     }),
-    (LogTailDropped, |it| (it.has_torn_tail, it.voters) = (true, vec![1])),
-    (LogRefilled, |it| it.refill_reason = "an old disk".into()),
-    (NodeCopied, |it| it.refused_copies = [(2, "copy:7400".into())].into()),
-    (UpgradeUnfinalized, |it| it.feature_level -= 1),
-    (JobFailing, |it| it.jobs[0].set_state(v1::job::State::Failing)),
+    (LogTailDropped, |status| {
+        status.has_torn_tail = true;
+        status.voters = vec![1];
+    }),
+    (LogRefilled, |status| status.refill_reason = "an old disk".into()),
+    (NodeCopied, |status| status.refused_copies = [(2, "copy:7400".into())].into()),
+    (UpgradeUnfinalized, |status| status.feature_level -= 1),
+    (JobFailing, |status| status.jobs[0].set_state(v1::job::State::Failing)),
 ];
 
 /// Each has a cause and a cure.
 const CAUSED: &[(ConditionCode, Act, Act)] = &[
-    (QuotaReached, |it| set_quota(&it.source, 1), |it| set_quota(&it.source, GIB)),
-    (WatchLost, Scene::outgrow_slot, |it| {
-        it.source.run(Command::drop_slot(name("default"), name("reader"))).unwrap();
+    (QuotaReached, |scene| set_quota(&scene.source, 1), |scene| set_quota(&scene.source, GIB)),
+    (WatchLost, Scene::outgrow_slot, |scene| {
+        scene.source.run(Command::drop_slot(name("default"), name("reader"))).unwrap();
     }),
-    (ScrubOverdue, |it| it.source.machine.suspend(27 * HOUR_MS), Scene::scrub),
+    (ScrubOverdue, |scene| scene.source.machine.suspend(27 * HOUR_MS), Scene::scrub),
     (StoreUnreachable, Scene::lose_store, Scene::end_outages),
-    (PacksCorrupt, Scene::lose_packs, |it| it.source.edit("f-")),
-    (PacksMissing, Scene::write_past_third_node, |it| it.limit_third_node(None)),
+    (PacksCorrupt, Scene::lose_packs, |scene| scene.source.edit("f-")),
+    (PacksMissing, Scene::write_past_third_node, |scene| scene.limit_third_node(None)),
     (BackupFailing, Scene::lose_destination, Scene::end_outages),
-    (BackupLate, Scene::hang_first_backup, |it| {
-        it.end_outages();
+    (BackupLate, Scene::hang_first_backup, |scene| {
+        scene.end_outages();
         // A call that hangs in memory never ends.
-        it.source.restart_jobs();
+        scene.source.restart_jobs();
     }),
     (RestorePointsLost, Scene::lose_backup_objects, Scene::prune),
-    (MirrorEmpty, |it| it.cut().replicate(SCOPE, true), Scene::connect),
-    (MirrorDisconnected, |it| _ = it.follow().cut(), Scene::connect),
-    (MirrorBehind, |it| _ = it.follow().cut(), Scene::connect),
-    (MirrorLagging, Scene::pause_mirror, |it| it.change(ReplicationAction::Resume)),
-    (MirrorFailing, Scene::exceed_quota_of_mirror, |it| set_quota(&it.mirror, GIB)),
-    (MirrorDiverged, Scene::replace_source, |it| it.change(ReplicationAction::Drop)),
-    (CopyFailed, |it| it.replicate("default/none", false), |it| it.change(ReplicationAction::Drop)),
+    (MirrorEmpty, |scene| scene.cut().replicate(SCOPE, true), Scene::connect),
+    (MirrorDisconnected, |scene| _ = scene.follow().cut(), Scene::connect),
+    (MirrorBehind, |scene| _ = scene.follow().cut(), Scene::connect),
+    (MirrorLagging, Scene::pause_mirror, |scene| scene.change(ReplicationAction::Resume)),
+    (MirrorFailing, Scene::exceed_quota_of_mirror, |scene| set_quota(&scene.mirror, GIB)),
+    (MirrorDiverged, Scene::replace_source, |scene| scene.change(ReplicationAction::Drop)),
+    (
+        CopyFailed,
+        |scene| scene.replicate("default/none", false),
+        |scene| scene.change(ReplicationAction::Drop),
+    ),
     (
         SourceUnfenced,
-        |it| it.follow().cut().change(ReplicationAction::ForcePromote),
+        |scene| scene.follow().cut().change(ReplicationAction::ForcePromote),
         Scene::connect,
     ),
-    (SourceFenced, |it| it.follow().change(ReplicationAction::Promote), Scene::fail_back),
+    (SourceFenced, |scene| scene.follow().change(ReplicationAction::Promote), Scene::fail_back),
 ];
 
 /// These need takeovers and copies of disks, so the tests of `ratoon-recovery` raise them.

@@ -82,8 +82,8 @@ settings! {
         /// The HTTP API, metrics and probes: TCP address and port. Beyond loopback, the API needs the
         /// section `http`.
         http: SocketAddr = SocketAddr::from(([127, 0, 0, 1], 7403));
-        /// The connection of a client is closed after this long without a sign of life, milliseconds.
-        /// HTTP and S3 get a quarter more, so that a load balancer with this timeout closes first.
+        /// Idle timeout of client connections, milliseconds. HTTP and S3 get 25% more, so that a load
+        /// balancer with the same timeout closes first.
         idle_ms: u64 = 60_000, in 4_000..=3_600_000;
     }
 

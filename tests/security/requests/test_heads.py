@@ -78,7 +78,7 @@ def test_only_a_few_http2_heads_or_trailers_can_be_unfinished_and_not_for_long(l
 
 @pytest.mark.parametrize("size", [1000, 140_000])
 def test_unfinished_http1_heads_and_trailers_have_a_size_limit_and_a_deadline(lab, size):
-    # No deadline can close a large one while the test waits.
+    # Only the size limit can close a large one of a client. A stranger also has the deadline for anonymous requests.
     lab.settings["listen.idle_ms"] = 3_600_000 if size > 1000 else 1000 * IDLE_SECONDS
     target = Target(lab)
     chunked = {"transfer-encoding": "chunked"}
