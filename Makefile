@@ -148,8 +148,9 @@ chaos: binary $(if $(filter failpoints upgrade,$(ARGS)),faulty) ## Run a chaos s
 	$(BUILD) --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" $(or $(ARGS),cuts --duration 30s)
 
-# The commit of 0.5.0. It is built from its own tree, with its own Makefile.
+# The commits of 0.5.0 and 0.4.0. Each is built from its own tree, with its own Makefile.
 PREVIOUS_RELEASE := 689a9f4b
+MIGRATED_RELEASE := 41c4b212
 PREVIOUS = $(TARGET)/previous/$(PREVIOUS_RELEASE)
 FROM ?= $(PREVIOUS)/target/$(DIRECTORY)/ratoon
 
@@ -157,10 +158,15 @@ upgrade-test: binary $(if $(filter file,$(origin FROM)),previous-release) ## Upg
 	$(BUILD) --bin ratoon-chaos
 	"$(BIN)/ratoon-chaos" upgrade --upgrade-from "$(FROM)" $(ARGS)
 
+migration-test: binary
+	$(MAKE) previous-release PREVIOUS_RELEASE=$(MIGRATED_RELEASE)
+	tests/formats/migrate_cluster.py "$(TARGET)/previous/$(MIGRATED_RELEASE)/target/$(DIRECTORY)/ratoon" "$(BIN)/ratoon"
+
 previous-release:
 	mkdir -p "$(PREVIOUS)"
 	git archive $(PREVIOUS_RELEASE) | tar --extract --directory "$(PREVIOUS)"
-	$(MAKE) --directory "$(PREVIOUS)" binary PROFILE=$(PROFILE) CARGO_TARGET_DIR="$(PREVIOUS)/target"
+	$(MAKE) --directory "$(PREVIOUS)" prepare PROFILE=$(PROFILE)
+	cd "$(PREVIOUS)" && CARGO_TARGET_DIR=target $(BUILD) --bin ratoon
 
 # A separate build, so that only this binary has failpoints.
 faulty: prepare

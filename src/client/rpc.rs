@@ -16,8 +16,6 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::status::refuse_earlier_release;
-
 /// A request in flight.
 pub type Sending<'a, Answer> = BoxFuture<'a, Result<Response<Answer>, Status>>;
 
@@ -58,10 +56,7 @@ fn send_unary(
     request: Request<Box<dyn AnyMessage>>,
 ) -> Sending<'static, Bytes> {
     let path = PathAndQuery::from_static(path);
-    Box::pin(async move {
-        let answer = ready(channel).await?.unary(request, path, AnyCodec).await;
-        refuse_earlier_release(answer)
-    })
+    Box::pin(async move { ready(channel).await?.unary(request, path, AnyCodec).await })
 }
 
 pub fn server_streaming<R: Rpc>(
@@ -76,10 +71,9 @@ pub fn streaming<R: Rpc>(
     request: Request<impl futures::Stream<Item = R> + Send + 'static>,
 ) -> Sending<'static, Streaming<R::Response>> {
     let path = PathAndQuery::from_static(R::METHOD.path);
-    Box::pin(async move {
-        let answer = ready(channel).await?.streaming(request, path, ProstCodec::default()).await;
-        refuse_earlier_release(answer)
-    })
+    Box::pin(
+        async move { ready(channel).await?.streaming(request, path, ProstCodec::default()).await },
+    )
 }
 
 async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {

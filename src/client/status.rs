@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use ratoon_api::proto::{failure_from_proto, failure_to_proto, v1};
 use ratoon_api::types::{Code, Failure};
-use ratoon_api::types::{FIRST_LEVEL, from_earlier_release};
 
 /// Response header: the time since the node's state contained everything that was committed, in
 /// milliseconds.
@@ -76,18 +75,6 @@ pub fn failure_in_status(status: &Status) -> Option<Failure> {
     let detail = rich.details.iter().find(|detail| detail.type_url == FAILURE_TYPE_URL)?;
     let message = v1::Failure::decode(detail.value.as_ref()).ok()?;
     Some(failure_from_proto(message))
-}
-
-/// Refuses every response of a node before 0.5. Otherwise, a profile that still names the old cluster
-/// would import into it. A write opens its session first, and so changes nothing there.
-pub(crate) fn refuse_earlier_release<T>(
-    answer: Result<Response<T>, Status>,
-) -> Result<Response<T>, Status> {
-    let headers = answer.as_ref().map_or_else(Status::metadata, Response::metadata);
-    match headers.get(HIGHEST_LEVEL_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()) {
-        Some(..FIRST_LEVEL) => Err(failure_to_status(&from_earlier_release("the called node"))),
-        _ => answer,
-    }
 }
 
 /// The gRPC status code of a failure.

@@ -16,9 +16,7 @@ use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::grpc_server::enrollment_server::{Enrollment, EnrollmentServer};
 use crate::grpc_server::records_server::{Records, RecordsServer};
-use crate::grpc_server::replications_server::{Replications, ReplicationsServer};
 use crate::status::failure_to_status;
 
 const SERVER_NAME: &str = "api.00000000000000000000000000000001.ratoon";
@@ -590,62 +588,5 @@ async fn a_history_fetches_further_pages_and_stops_at_its_limit() {
         let versions: Vec<_> = client.history(&users(), options).try_collect().await.unwrap();
         let versions: Vec<u64> = versions.iter().map(|version| version.version).collect();
         assert_eq!(versions, (last..=9).rev().collect::<Vec<_>>());
-    }
-}
-
-/// A node of 0.4.0. It refuses some requests, and executes those that it understands.
-struct EarlierNode;
-
-impl EarlierNode {
-    fn refusal(code: Code) -> Status {
-        let mut status = failure_to_status(&Failure::new(code, "for a reason that misleads"));
-        status.metadata_mut().insert(status::HIGHEST_LEVEL_HEADER, 3.into());
-        status
-    }
-}
-
-#[tonic::async_trait]
-impl Enrollment for EarlierNode {
-    async fn join(
-        &self,
-        _: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinResponse>, Status> {
-        Err(EarlierNode::refusal(Code::Incompatible))
-    }
-}
-
-#[tonic::async_trait]
-impl Replications for EarlierNode {
-    async fn read_pages(
-        &self,
-        _: Request<v1::ReadPagesRequest>,
-    ) -> Result<Response<tonic::codegen::BoxStream<v1::ReadPagesResponse>>, Status> {
-        Err(EarlierNode::refusal(Code::InvalidArgument))
-    }
-
-    async fn poll_push(
-        &self,
-        _: Request<v1::PollPushRequest>,
-    ) -> Result<Response<v1::PushState>, Status> {
-        let mut response = Response::new(v1::PushState::default());
-        response.metadata_mut().insert(status::HIGHEST_LEVEL_HEADER, 3.into());
-        Ok(response)
-    }
-}
-
-#[tokio::test]
-async fn every_response_of_an_earlier_release_is_a_refusal_that_names_the_way_over() {
-    let trust = Trust::new();
-    let routes = Routes::new(EnrollmentServer::new(EarlierNode))
-        .add_service(ReplicationsServer::new(EarlierNode));
-    let address = serve_routes(&trust, routes).await;
-    let client = Client::connect_with(&trust.profile(&[address]), options()).unwrap();
-
-    let joined = client.join(Default::default()).await.err();
-    let fetched = PageReader::new(&client, Default::default()).read(Default::default()).await.err();
-    let pushed = client.poll_push(&(&users()).into(), None).await.err();
-    for refusal in [joined, fetched, pushed].map(Option::unwrap) {
-        assert_eq!(refusal.code, Code::Incompatible);
-        assert!(refusal.hint.starts_with("export the data with ratoon 0.4.0"), "{refusal}");
     }
 }

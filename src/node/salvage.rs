@@ -104,6 +104,14 @@ impl Disk for Handle {
         self.shared.storage.data.save_events(events)
     }
 
+    fn is_migrated(&self) -> bool {
+        self.shared.storage.data.is_migrated()
+    }
+
+    fn unmark_migrated(&self) -> Result<(), StorageError> {
+        self.shared.storage.data.unmark_migrated()
+    }
+
     fn saved_events(&self) -> Result<Vec<ClusterEvent>, StorageError> {
         self.shared.storage.data.load_events()
     }

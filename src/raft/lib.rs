@@ -53,4 +53,4 @@ pub use io::{
 };
 pub use lineage::{log_position, record_start};
 pub use refill::can_be_refilled;
-pub use wire::{logged_entry, normal_entry};
+pub use wire::{logged_entry, normal_entry, with_data};

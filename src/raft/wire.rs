@@ -82,6 +82,21 @@ pub fn logged_entry(stored: &LogEntry) -> Result<LoggedEntry, WireError> {
     Ok(LoggedEntry { index: entry.index, term: entry.term, data, is_conf_change })
 }
 
+/// The same entry with other data, in the place where `logged_entry` finds it.
+pub fn with_data(stored: &LogEntry, data: Bytes) -> Result<LogEntry, WireError> {
+    let mut entry = decode_entry(stored)?;
+    if entry.get_entry_type() == eraftpb::EntryType::EntryNormal {
+        entry.data = data;
+    } else if !data.is_empty() {
+        let malformed = |error: protobuf::ProtobufError| WireError::Malformed(error.to_string());
+        let mut change = eraftpb::ConfChangeV2::default();
+        change.merge_from_bytes(&entry.data).map_err(malformed)?;
+        change.context = data;
+        entry.data = change.write_to_bytes().map_err(malformed)?.into();
+    }
+    Ok(encode_entry(&entry))
+}
+
 pub fn encode_entry(entry: &eraftpb::Entry) -> LogEntry {
     let bytes = entry.write_to_bytes().expect("a raft entry has no required fields");
     LogEntry { index: entry.index, term: Term(entry.term), bytes: Bytes::from(bytes) }

@@ -29,6 +29,7 @@
 //!   LOST                 the log may lack acknowledged entries, so this node does not vote
 //!   REMOVED              the cluster has removed this node, which never starts again
 //!   REPLACED             another cluster has taken over, so this node never starts again
+//!   migrating/           see `migrated.rs`
 //!   recovering/  before-recovery-<N>/   see `recovery.rs`
 //! ```
 //!
@@ -132,6 +133,17 @@ impl DataDir {
     /// `InUse` if another process, or another `DataDir` in this process, holds the lock, and with
     /// `Unsupported` if this release lacks its feature level.
     pub fn open(path: &Path) -> Result<DataDir, StorageError> {
+        // A refused directory must stay as it is, without a new lock file.
+        DataDir::unlocked(path).require_supported()?;
+        let directory = DataDir::open_at_any_level(path)?;
+        // The last holder of the lock may have raised the level meanwhile.
+        directory.require_supported()?;
+        directory.adopt_migrated()?;
+        Ok(directory)
+    }
+
+    /// Like `open`, for a migration.
+    pub fn open_at_any_level(path: &Path) -> Result<DataDir, StorageError> {
         // Only the node's user may read records, whatever the umask. Existing directories keep
         // their mode.
         DirBuilder::new()
@@ -139,8 +151,6 @@ impl DataDir {
             .mode(0o700)
             .create(path)
             .map_err(StorageError::io_at("creating", path))?;
-        // A refused directory must stay as it is, without a new lock file.
-        DataDir::unlocked(path).require_supported()?;
 
         let lock_path = path.join("LOCK");
         let lock = OpenOptions::new()
@@ -167,8 +177,6 @@ impl DataDir {
         }
 
         let directory = DataDir { _locks: vec![itself, lock], ..DataDir::unlocked(path) };
-        // The last holder of the lock may have raised the level meanwhile.
-        directory.require_supported()?;
 
         super::recovery::swap(path)?;
         directory.adopt_new_log()?;
@@ -272,7 +280,7 @@ impl DataDir {
         self.state().join(format!("{REBUILT_PREFIX}{index}"))
     }
 
-    fn live(&self) -> Result<PathBuf, StorageError> {
+    pub(super) fn live(&self) -> Result<PathBuf, StorageError> {
         Ok(self.generation(self.current_generation()?.unwrap_or(0)))
     }
 

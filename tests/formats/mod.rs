@@ -5,6 +5,7 @@
 //! locks and history are as fresh in ten years as they are today.
 
 mod answers;
+mod level_3;
 
 use std::fs;
 use std::time::SystemTime;
@@ -34,7 +35,7 @@ impl Unpacked {
         let api = cluster.node(1).addresses.api;
         let unpacked = cluster.script(&format!(
             "set -e
-             tar -xzf '{}' --strip-components=1 {name}
+             tar -xf '{}' --strip-components=1 {name}
              sed -i 's/127.0.0.1:[0-9]*/{api}/' profiles/profiles/*.toml",
             archive.display()
         ));

@@ -78,13 +78,7 @@ impl Replica {
     pub fn receive(&mut self, name: &str, page: &[u8]) -> Result<EncodedResponse, Failure> {
         let step = self.replication(name).1.unwrap().step;
         let page = Bytes::copy_from_slice(page);
-        self.run(ReceivePage {
-            scope: scope(name).to_string(),
-            step,
-            page,
-            age_ms: 0,
-            wire_bytes: 0,
-        })
+        self.run(ReceivePage { scope: scope(name).to_string(), step, page, ..Default::default() })
     }
 
     /// Runs a few exchanges. Returns the number of rows that were sent.

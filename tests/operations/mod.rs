@@ -1,5 +1,4 @@
 //! What an operator sees and installs.
 
-mod earlier_releases;
 mod logging;
 mod outages;

@@ -3,6 +3,7 @@
 //
 //   sync_ms          fsync and fdatasync take this much longer
 //   real_sync        1: they also sync, which only a test that cuts the power needs
+//   kill_at_sync     the process is killed instead of its sync with this number
 //   clock_seconds    is added to the real time
 //   ballast_bytes    memory that the process keeps resident
 //
@@ -16,6 +17,7 @@
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -27,7 +29,7 @@
 
 enum { POLL_MS = 100, SYNC_STEP_MS = 10 };
 
-static atomic_long sync_ms, real_sync, clock_seconds;
+static atomic_long sync_ms, real_sync, kill_at_sync, clock_seconds;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 
 static long read_fault(const char *name) {
@@ -63,6 +65,7 @@ static void resize_ballast(long bytes) {
 static void load_faults(void) {
     sync_ms = read_fault("sync_ms");
     real_sync = read_fault("real_sync");
+    kill_at_sync = read_fault("kill_at_sync");
     clock_seconds = read_fault("clock_seconds");
     resize_ballast(read_fault("ballast_bytes"));
 }
@@ -103,6 +106,11 @@ static int delay_sync(int file) {
 
 // By default the real sync is left out, because a busy disk must not look like a fault.
 static int sync_file(long call, int file) {
+    static atomic_long syncs;
+    if (++syncs == kill_at_sync) {
+        FIRED("kill_at_sync");
+        raise(SIGKILL);
+    }
     if (!real_sync) return delay_sync(file);
     FIRED("real_sync");
     return syscall(call, file);

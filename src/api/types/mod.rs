@@ -46,7 +46,6 @@ pub use read::{
 };
 pub use release::{
     Capability, FIRST_LEVEL, FeatureLevel, FeatureLevels, NEWEST_LEVEL, Release, TEST_LEVEL,
-    from_earlier_release,
 };
 pub use scope::Scope;
 pub use shown::{ShownDuration, ShownSize, ShownTime, without_url_secrets};

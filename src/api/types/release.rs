@@ -11,7 +11,7 @@ pub use crate::v1::FeatureLevels;
 /// The formats and the behaviour that all nodes of a cluster have agreed on.
 pub type FeatureLevel = u32;
 
-/// The level of 0.5. Lower levels belong to earlier releases, with which nothing is compatible.
+/// The level of 0.5, and the lowest at which a node runs. Older data is migrated to it.
 pub const FIRST_LEVEL: FeatureLevel = 4;
 
 /// The level of 0.6.
@@ -68,16 +68,6 @@ pub struct Release {
     pub levels: FeatureLevels,
 }
 
-/// The refusal of a directory, a backup, a node or a cluster of a release before 0.5.
-pub fn from_earlier_release(subject: impl fmt::Display) -> Failure {
-    let message =
-        format!("{subject} belongs to a release before 0.5, with which 0.5 is not compatible");
-    Failure::new(Code::Incompatible, message).hint(
-        "export the data with ratoon 0.4.0, and import it into a new cluster of 0.5; see \
-         docs/operating/earlier_releases.md",
-    )
-}
-
 impl Release {
     /// The release of this build. The test binary `ratoon-faulty` plays the next release.
     pub const THIS: Release = Release {
@@ -115,12 +105,6 @@ impl FeatureLevels {
     ) -> Result<(), Failure> {
         if self.contains(level) {
             return Ok(());
-        }
-        if level < FIRST_LEVEL {
-            return Err(from_earlier_release(subject));
-        }
-        if self.highest < FIRST_LEVEL {
-            return Err(from_earlier_release(program));
         }
         let hint = if level > self.highest {
             format!(

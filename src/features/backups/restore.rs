@@ -30,7 +30,7 @@ use ratoon_model::limits::MIB;
 use ratoon_model::pack::PackId;
 use ratoon_model::proto::internal::v1::LoggedEntry;
 use ratoon_model::storage::StateStorage;
-use ratoon_model::types::{Code, Failure, Release, Revision};
+use ratoon_model::types::{Code, Failure, Index, Release, Revision};
 use ratoon_store::transaction::hooks::Features;
 use ratoon_store::{State, StateError, to_committed};
 
@@ -180,12 +180,8 @@ impl Restore {
         features: &'static Features,
     ) -> Result<(), Failure> {
         let mut state = State::load(&*db.view(), features)?;
-        let later =
-            self.timeline.points.iter().filter(|point| point.summary.index > state.applied());
-        let segments: Vec<_> = later.flat_map(|point| point.contents.log.clone()).collect();
-        let mut segments = self.read(segments);
-        while let Some(segment) = segments.try_next().await? {
-            let LogSegment { entries } = LogSegment::decode(segment).map_err(corrupt)?;
+        let mut log = self.log_after(state.applied());
+        while let Some(entries) = log.try_next().await? {
             apply(&mut state, db, entries)?;
             fault::point(Point::RestoreReplayed);
         }
@@ -193,6 +189,20 @@ impl Restore {
             return Err(corrupt("its log does not lead to the state that the cluster had"));
         }
         Ok(())
+    }
+
+    /// The entries from after an index up to the point, one segment at a time.
+    pub fn log_after(
+        &self,
+        index: Index,
+    ) -> impl Stream<Item = Result<Vec<LoggedEntry>, Failure>> + Unpin {
+        let later = self.timeline.points.iter().filter(|point| point.summary.index > index);
+        let segments = later.flat_map(|point| point.contents.log.clone()).collect();
+        self.read(segments).map(move |segment| {
+            let LogSegment { mut entries } = LogSegment::decode(segment?).map_err(corrupt)?;
+            entries.retain(|entry| entry.index > index);
+            Ok(entries)
+        })
     }
 
     pub fn packs(&self, view: &dyn View) -> Result<RestoredPacks, Failure> {
@@ -232,8 +242,7 @@ fn apply(
     entries: Vec<LoggedEntry>,
 ) -> Result<(), StateError> {
     let mut batch = Batch::default();
-    let applied = state.applied();
-    for entry in entries.into_iter().filter(|entry| entry.index > applied) {
+    for entry in entries {
         state.apply(&db.latest(), &mut batch, &to_committed(entry, state))?;
         if batch.bytes() > 4 * MIB {
             db.write(&std::mem::take(&mut batch))?;

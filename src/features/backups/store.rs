@@ -25,7 +25,7 @@ use ratoon_api::objects::{Objects, PutMode};
 use ratoon_files::digest_of;
 use ratoon_jobs::host::markers::SharedStore;
 use ratoon_jobs::host::{Host, epochs};
-use ratoon_model::types::{Code, Digest, Failure, from_earlier_release};
+use ratoon_model::types::{Code, Digest, FIRST_LEVEL, Failure};
 use ratoon_store::read;
 
 use super::BackupError;
@@ -38,10 +38,12 @@ pub(super) const PROBES: &str = "probes";
 pub const RESERVE: &str = "reserve";
 /// A reader gives up after this many corrupt manifests. With a wrong key, all look corrupt.
 const CORRUPT_MANIFESTS_MAX: usize = 8;
-/// The version of the backup format. The releases before 0.5 have lower ones. Every release must be
-/// able to read this byte, so its place, the checksum and the encryption of a manifest never
-/// change.
+/// The version of the backup format. Every release must be able to read this byte, so its place, the
+/// checksum and the encryption of a manifest never change.
 const FORMAT: u8 = 5;
+/// The same encoding, in a manifest with points from before a migration. So the release that wrote
+/// these can restore them, too.
+const FORMAT_WITH_OLD_POINTS: u8 = 4;
 /// An object counts as missing or corrupt after this many failed reads, because a store may return
 /// a wrong response once.
 const ATTEMPTS: usize = 3;
@@ -164,9 +166,10 @@ impl ObjectSnapshotStore {
             return Err(corrupt(format!("{name} has wrong content")));
         };
         match body.split_first() {
-            Some((&FORMAT, encoded)) => Ok(Some(BackupManifest::decode(encoded).map_err(corrupt)?)),
-            Some((..FORMAT, _)) => Err(from_earlier_release("the backup")),
-            _ => Err(Failure::new(Code::Incompatible, "a newer release has written this backup")
+            Some((&(FORMAT | FORMAT_WITH_OLD_POINTS), encoded)) => {
+                Ok(Some(BackupManifest::decode(encoded).map_err(corrupt)?))
+            }
+            _ => Err(Failure::new(Code::Incompatible, "another release has written this backup")
                 .hint("restore it with that release")),
         }
     }
@@ -246,7 +249,9 @@ impl ObjectSnapshotStore {
         &self,
         manifest: &BackupManifest,
     ) -> Result<BackupManifest, Failure> {
-        let body = [vec![FORMAT], manifest.encode_to_vec()].concat();
+        let has_old_points = manifest.points.iter().any(|point| point.feature_level < FIRST_LEVEL);
+        let format = if has_old_points { FORMAT_WITH_OLD_POINTS } else { FORMAT };
+        let body = [vec![format], manifest.encode_to_vec()].concat();
         let checksum = digest_of(&body);
         let name = manifest_name(manifest.number);
         match self.0.put(&name, vec![body.into(), checksum], PutMode::Create).await {

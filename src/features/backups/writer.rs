@@ -497,13 +497,16 @@ impl Writer {
     /// these entries, the point gets no log.
     async fn add_point(&mut self, summary: BackupPoint) -> Result<(), Failure> {
         let mut point = Point { summary, ..Point::default() };
-        if let Some(previous) = self.timeline.points.last().map(|last| last.summary.index) {
-            if previous > point.summary.index {
+        if let Some(Point { summary: previous, .. }) = self.timeline.points.last() {
+            if previous.index > point.summary.index {
                 let message = "the backup is newer than the state of the leader";
                 let hint = "if the cluster was started from old disks, use another URL";
                 return Err(Failure::new(Code::Diverged, message).hint(hint));
             }
-            if let Some(log) = self.store_log(previous, point.summary.index).await? {
+            // The log of a migrated cluster does not lead from an old point to its state.
+            if self.host.release().levels.contains(previous.feature_level)
+                && let Some(log) = self.store_log(previous.index, point.summary.index).await?
+            {
                 point.contents.log = log;
                 point.summary.has_log = true;
             }

@@ -12,6 +12,10 @@
 //! | a majority agrees with this node | none; any alarm is cleared |
 //! | a majority agrees on another value | this node is quarantined until it is repaired |
 //! | nodes differ, and there is no majority | an *alarm* for the operator, and further votes |
+//!
+//! The states that nodes have migrated are all valid, but may differ. Until a majority has agreed with
+//! such a state, its node votes again and again, and takes the rows of that majority or else of the
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -32,7 +36,7 @@ use ratoon_store::read;
 use slog::{error, info};
 
 use super::copies::ask;
-use super::{CallKind, Cause, Corruption, Host, ScrubAnswer, ScrubCall, listed, own_view};
+use super::{CallKind, Cause, Corruption, Host, ScrubAnswer, ScrubCall, Trust, listed, own_view};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that a voter has to reach an index, and the pause between two votes.
@@ -117,10 +121,12 @@ pub struct ChainVote {
     dissenters: BTreeSet<NodeId>,
     /// Since when the marks of a peer have kept contradicting this node.
     contradicted_at: Option<Instant>,
+    /// The last value of `Disk::is_migrated`, which never becomes true while the node runs.
+    is_migrated: bool,
 }
 
 enum Vote {
-    /// A majority agrees, with this node or against it.
+    /// A majority agrees, with this node or against it. Or the state is migrated, and needs no alarm.
     Settled,
     /// No value has a majority.
     Open {
@@ -135,6 +141,7 @@ enum Vote {
 #[async_trait]
 impl Job for ChainVote {
     async fn step(&mut self) -> Result<JobStep, Failure> {
+        self.is_migrated = self.is_migrated && self.host.disk().is_migrated();
         let Some(index) = self.disputed_index() else {
             return Ok(JobStep::Idle { pause: POLL_INTERVAL });
         };
@@ -150,7 +157,7 @@ impl Job for ChainVote {
 
 impl ChainVote {
     pub fn new(host: Arc<dyn Host>) -> ChainVote {
-        ChainVote { host, dissenters: BTreeSet::new(), contradicted_at: None }
+        ChainVote { host, dissenters: BTreeSet::new(), contradicted_at: None, is_migrated: true }
     }
 
     /// The index to vote on, if a vote is due.
@@ -160,8 +167,8 @@ impl ChainVote {
         let since = self.contradicted_at.unwrap_or(self.host.instant());
         self.contradicted_at = mismatch.map(|_| since);
         let has_alarm = !findings.alarm.is_empty();
-        if mismatch.is_none() && has_alarm {
-            // Votes go on during an alarm, because only a vote can clear it.
+        if mismatch.is_none() && (has_alarm || self.is_migrated) {
+            // Only a vote can end either.
             return Some(findings.chain.last);
         }
         mismatch
@@ -209,7 +216,12 @@ impl ChainVote {
 
             // A snapshot may have replaced the state meanwhile.
             let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
-            if is_current && let Some(difference) = difference {
+            if is_current && self.is_migrated {
+                match difference {
+                    Some(_) => self.take_rows_of(group[0]),
+                    None => host.disk().unmark_migrated().map_err(KvError::from)?,
+                }
+            } else if is_current && let Some(difference) = difference {
                 let last = health.lock().chain.last;
                 health.note_corruption(
                     Cause::Outvoted,
@@ -220,9 +232,27 @@ impl ChainVote {
             return Ok(Vote::Settled);
         }
 
+        if self.is_migrated {
+            let leader = NodeId(host.status().await.leader);
+            let is_current = health.lock().chain.back_from(index).next() == own.first().copied();
+            if is_current && std::mem::take(&mut self.dissenters).contains(&leader) {
+                self.take_rows_of(leader);
+            }
+            return Ok(Vote::Settled);
+        }
+
         self.dissenters.retain(|node| voters.contains(&node.0));
         silent.sort_unstable();
         Ok(Vote::Open { difference: earliest_difference, silent })
+    }
+
+    /// Replaces a migrated state with that of another node.
+    fn take_rows_of(&self, node: NodeId) {
+        let health = self.host.live().health();
+        let reason =
+            format!("it was migrated at another index than node {node}, whose rows it takes");
+        health.note_corruption(Cause::Overruled, reason);
+        health.note_trust(self.host.id(), Trust { node: node.0, client: String::new() });
     }
 
     /// The new text of the alarm. An empty text clears the alarm, and None leaves it as it is.

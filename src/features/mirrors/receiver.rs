@@ -72,6 +72,7 @@ pub(super) async fn apply_pages(
             age_ms: milliseconds(transfer_time + (began - arrived_at)),
             // The first page accounts for the bytes of all pages.
             wire_bytes: std::mem::take(&mut wire_bytes),
+            has_short_lengths: false,
         };
 
         let command = Command::ReceivePage(receive);

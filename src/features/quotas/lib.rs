@@ -31,7 +31,7 @@
 //! A cluster without quotas keeps no accounts.
 
 pub mod accounts;
-mod charges;
+pub mod charges;
 mod conditions;
 pub mod hooks;
 mod metadata;

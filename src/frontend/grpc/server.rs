@@ -14,7 +14,7 @@ use ratoon_client::status::{
 };
 use ratoon_model::limits::ENROLLMENT_MESSAGE_BYTES_MAX;
 use ratoon_model::proto::{invalid, session_from};
-use ratoon_model::types::{Failure, Release, SessionSequence, from_earlier_release};
+use ratoon_model::types::{Failure, Release, SessionSequence};
 use ratoon_net::Validity;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic_health::pb::health_server::HealthServer;
@@ -43,7 +43,7 @@ impl Protocol for Grpc {
         let mut validity = None;
         let serve = async |admission: Admission| {
             let path = request.uri().path();
-            let method = METHODS.get(path).ok_or_else(|| refusal_of_path(path))?;
+            let method = METHODS.get(path).ok_or_else(no_such_method)?;
             admission.set_method(*method);
             if method.access == Access::Anyone {
                 admission.admit_anyone()?;
@@ -107,14 +107,6 @@ impl Grpc {
         let body = Body::new(ResponseBody::Messages(responses));
         Ok(([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], body).into_response())
     }
-}
-
-fn refusal_of_path(path: &str) -> Failure {
-    // The releases before 0.5 call this service for mirrors, fetches and pushes.
-    if path.starts_with("/ratoon.v1.Links/") {
-        return from_earlier_release("the caller");
-    }
-    no_such_method()
 }
 
 fn session_in(headers: &HeaderMap) -> Result<Option<SessionSequence>, Failure> {

@@ -51,7 +51,10 @@ impl Services {
             let scope = scope.clone();
             let step = upload.step;
             upload
-                .run(internal::ReceivePage { scope, step, page, age_ms: 0, wire_bytes }.into())
+                .run(
+                    internal::ReceivePage { scope, step, page, wire_bytes, ..Default::default() }
+                        .into(),
+                )
                 .await?;
             if is_last {
                 return Ok(replication_request(&self.handle.host(), &upload.scope, HERE).await?.0);

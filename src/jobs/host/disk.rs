@@ -25,6 +25,15 @@ pub trait Disk: Send + Sync {
     fn saved_events(&self) -> Result<Vec<ClusterEvent>, StorageError> {
         Ok(Vec::new())
     }
+    /// Whether the live state comes from a migration, and no majority has agreed with it yet.
+    fn is_migrated(&self) -> bool {
+        false
+    }
+
+    fn unmark_migrated(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Verifies what the store reads only when it is opened, and evicts cached blocks.
     fn refresh(&self) -> Result<(), KvError>;
     /// Looks for files that were deleted, truncated or replaced while the node runs. A disk without

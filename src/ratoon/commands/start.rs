@@ -32,6 +32,8 @@ async fn run_node(context: &Context, arguments: StartArguments) -> Result<(), Cl
     // Dropped last, to write the remaining log messages.
     let (logger, guard) = logging::logger(&config.log);
     warn_of_unknown_environment(&logger);
+    // Until the handlers below are installed, a signal ends the process at once. A migration survives that.
+    service::migrate(&config, &logger)?;
 
     let shutdown = CancellationToken::new();
     // The join token's file need not exist any more after the node has joined.

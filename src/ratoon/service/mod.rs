@@ -5,6 +5,7 @@
 mod allocators;
 mod bootstrap;
 mod failure;
+mod migrate;
 mod others;
 mod owner;
 mod profile;
@@ -18,7 +19,7 @@ mod succession;
 mod tests;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -31,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::bootstrap::{Place, find_place};
 use self::failure::{of_listener, of_net, of_node, of_storage};
+pub use self::migrate::{migrate, require_supported};
 pub use self::owner::require_owner;
 pub use self::profile::{LocalProfile, create_profile};
 pub use self::recover::{Findings, LaterBackup, Recovery, complete_recovery, undo_recovery};
@@ -46,7 +48,7 @@ use ratoon_core::store::{Genesis, StepSizes};
 use ratoon_frontend::{Endpoint, Listeners};
 use ratoon_model::codec::keys::decode_join_register;
 use ratoon_model::proto::v1;
-use ratoon_model::storage::{Generations, StorageError};
+use ratoon_model::storage::Generations;
 use ratoon_model::types::{
     Addresses, ClusterId, Code, Digest, Failure, JoinToken, Node as EnrolledNode, NodeId,
     RegisteredClient, Release, Retry, UnixTime,
@@ -605,18 +607,9 @@ fn storage_options(config: &Config) -> ratoon_storage::Options {
     }
 }
 
-/// Fails if this release lacks the feature level of a data directory. It reads only the file whose
-/// format never changes, so call it before anything else in the directory is read or written.
-pub fn require_supported(data: &Path) -> Result<(), Failure> {
-    match DataDir::unlocked(data).require_supported() {
-        Err(StorageError::Unsupported(refusal)) => Err(refusal),
-        // The command reports an unreadable directory when it opens it.
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
 fn open_data(config: &Config) -> Result<Arc<DataDir>, Failure> {
     require_owner(&config.data)?;
+    migrate::require_migrated(&config.data)?;
     DataDir::open(&config.data).map(Arc::new).map_err(of_storage)
 }
 

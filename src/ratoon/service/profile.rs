@@ -45,6 +45,7 @@ pub struct LocalProfile {
 /// invalid. Fails if the profile exists.
 pub fn create_profile(config: &Config, options: &InitOptions) -> Result<LocalProfile, Failure> {
     Profile::refuse_existing(&options.config_directory, &options.profile)?;
+    super::migrate::require_migrated(&config.data)?;
     let identity = Identity::load(&config.data.join("identity")).map_err(of_net)?;
     let state = read_state(&config.data, &storage_options(config)).map_err(of_storage)?;
     let state = state.ok_or_else(|| {

@@ -26,6 +26,7 @@ use ratoon_core::features::recovery::epochs::Tail;
 use ratoon_core::host::Host;
 use ratoon_core::ranges::{BackupPull, Download};
 use ratoon_core::store::{State, StateError};
+use ratoon_migration::{Migration, Source};
 use ratoon_model::kv::View;
 use ratoon_model::log::{HardState, InstallPlan, LogStart};
 use ratoon_model::manifest::is_part_name;
@@ -115,6 +116,21 @@ fn remove_other_files(directory: &Path, parts: &[StoredPart]) -> std::io::Result
     Ok(())
 }
 
+/// Like `Restore::replay`, for the snapshot and the log of an earlier release.
+async fn migrate(plan: &Restore, db: &StateDb) -> Result<(), Failure> {
+    let mut migration = Migration::begin(Source::Backup, db, &silent())?;
+    let mut log = plan.log_after(migration.applied());
+    while let Some(entries) = log.try_next().await? {
+        entries.into_iter().try_for_each(|entry| migration.apply(entry))?;
+    }
+
+    // The point's fingerprint is one of the old rows, so only its index can be compared.
+    if migration.applied() != plan.point.index {
+        return Err(Failure::new(Code::Corrupt, "the backup is corrupt: its log is incomplete"));
+    }
+    migration.finish(&silent())
+}
+
 impl<'a> BackupReader<'a> {
     pub fn open(url: &str, key: &[u8], progress: &'a dyn Fn(Download)) -> Result<Self, Failure> {
         let store = ObjectSnapshotStore(Arc::new(Encrypted::open(url, key, Arc::default())?));
@@ -159,7 +175,10 @@ impl<'a> BackupReader<'a> {
                 "pass --allow-missing, or choose a point of `ratoon backup list URL` with --at";
             return Err(Failure::new(Code::Corrupt, message).hint(hint));
         }
-        Restore::plan(&self.store, manifest, revision, &Release::THIS).await
+        let plan =
+            Restore::plan(&self.store, manifest, revision, &ratoon_migration::READER).await?;
+        ratoon_migration::require_level(Source::Backup, plan.wanted.feature_level)?;
+        Ok(plan)
     }
 
     /// Builds the state of a restore point in a directory, reusing only the data there that is
@@ -192,7 +211,12 @@ impl<'a> BackupReader<'a> {
         databases.stop_waiting();
         ratoon_storage::raise_open_files_max();
         let db = StateDb::open(directory, &databases, options).map_err(of_storage)?;
-        plan.replay(&db, FEATURES).await.map(|()| db)
+        if ratoon_migration::is_old(&*db.view())? {
+            migrate(plan, &db).await?;
+        } else {
+            plan.replay(&db, FEATURES).await?;
+        }
+        Ok(db)
     }
 
     async fn download_parts(&self, plan: &Restore, directory: &Path) -> Result<(), Failure> {
@@ -422,6 +446,8 @@ impl<'a> BackupReader<'a> {
         }
 
         let mut plan = self.plan(&Revision::Now).await?;
+        // A state that is migrated here would differ from the cluster's.
+        Release::THIS.require("the backup", plan.point.feature_level)?;
         let db = self.state(&mut plan, &data.staged_state(), &storage_options(config)).await?;
         self.packs(&plan, &db, data, StorePacks::Skip).await?;
 

@@ -97,7 +97,7 @@ pub(super) fn take_known_chunk(
 }
 
 /// Stores the row of a chunk, and queues it if it has no references.
-pub(super) fn put_chunk(tx: &mut Transaction<'_>, digest: &Bytes, row: &ChunkRow) {
+pub fn put_chunk(tx: &mut Transaction<'_>, digest: &Bytes, row: &ChunkRow) {
     for key @ (is_uploaded, ..) in row.queued(digest) {
         let deleted = if is_uploaded { Deleted::default() } else { row.deleted() };
         UNREFERENCED.put(tx, &key, &deleted);

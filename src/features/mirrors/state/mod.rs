@@ -38,8 +38,6 @@ pub mod status;
 pub(crate) mod upload;
 mod without_files;
 
-use std::time::Duration;
-
 use prost::Message;
 use ratoon_api::limits::VALUE_BYTES_MAX;
 use ratoon_model::kv::View;
@@ -293,12 +291,12 @@ pub fn receive_page(
     scope: &Scope,
     message: &ReceivePage,
 ) -> Result<(), RequestError> {
-    let ReceivePage { step, page, age_ms, wire_bytes, .. } = message;
+    let ReceivePage { step, wire_bytes, .. } = message;
     let mut replication = replication_at(tx, scope, *step)?;
     let received = replication.received.get_or_insert_default();
     received.wire_bytes = received.wire_bytes.saturating_add(*wire_bytes);
     replication.awaited = None;
-    receive::receive(tx, scope, &mut replication, page, Duration::from_millis(*age_ms))?;
+    receive::receive(tx, scope, &mut replication, message)?;
     put_replication(tx, scope, replication)?;
     Ok(())
 }

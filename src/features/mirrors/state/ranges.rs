@@ -165,20 +165,26 @@ impl WantedRange {
 
 /// The checksum of the records of a range. It omits versions, because each cluster has its own.
 #[derive(Default)]
-pub struct RangeSum(Hasher);
+pub struct RangeSum {
+    pub(super) hasher: Hasher,
+    /// See `ReceivePage`.
+    pub(super) has_short_lengths: bool,
+}
 
 impl RangeSum {
     pub fn add(&mut self, record: &VisibleRecord<'_>, offset: ClockOffset) {
         let expires = record.expires.map(|local| offset.to_lineage(local)).unwrap_or_default();
-        self.0.add(&expires.ms.to_le_bytes());
-        self.0.add(&expires.assumed_ahead_ms.to_le_bytes());
+        self.hasher.add(&expires.ms.to_le_bytes());
+        self.hasher.add(&expires.assumed_ahead_ms.to_le_bytes());
         for part in [&record.key, record.content_type.as_bytes(), record.value] {
-            self.0.frame(part);
+            let length = (part.len() as u64).to_le_bytes();
+            self.hasher.add(if self.has_short_lengths { &length[..4] } else { &length });
+            self.hasher.add(part);
         }
     }
 
     pub fn finish(mut self) -> Bytes {
-        Bytes::copy_from_slice(&self.0.finish().0)
+        Bytes::copy_from_slice(&self.hasher.finish().0)
     }
 }
 

@@ -22,12 +22,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use prost::Message;
 use ratoon_model::limits::{
     CLOCK_SKEW_MS_MAX, EPOCHS_MAX, KIB, REPLICATION_COLLECTIONS_MAX, SCAN_BOUND_BYTES_MAX,
 };
 use ratoon_model::proto::internal::v1::Epoch;
+use ratoon_model::proto::internal::v1::ReceivePage;
 use ratoon_model::proto::{decode_bounded, failure_to_proto, settings_from};
 use ratoon_model::types::{
     Capability, CloneCollection, ClusterId, ClusterTime, Code, CollectionId, Failure,
@@ -128,16 +128,15 @@ pub(super) fn malformed() -> Failure {
         .hint("both clusters must run the same release")
 }
 
-/// Checks that a page belongs to the replication's epoch and position, and applies it. The
-/// source has read the page at most `age` ago.
+/// Checks that a page belongs to the replication's epoch and position, and applies it.
 pub(super) fn receive(
     tx: &mut Transaction<'_>,
     scope: &Scope,
     replication: &mut Replication,
-    page: &Bytes,
-    age: Duration,
+    message: &ReceivePage,
 ) -> Result<(), RequestError> {
-    let mut page: Page = decode_bounded("page", page.clone())?;
+    let age = Duration::from_millis(message.age_ms);
+    let mut page: Page = decode_bounded("page", message.page.clone())?;
     if !tx.state.has(Capability::Incarnations) {
         // The nodes of an earlier release drop this field.
         for cursor in page.cursor.iter_mut().chain(&mut page.previous) {
@@ -207,7 +206,7 @@ pub(super) fn receive(
     } else {
         age
     };
-    apply_page(tx, scope, replication, &page, age)
+    apply_page(tx, scope, replication, &page, age, message.has_short_lengths)
 }
 
 /// Applies a page after a forced promotion. The page then only says whether the former source
@@ -233,6 +232,7 @@ fn apply_page(
     replication: &mut Replication,
     page: &Page,
     age: Duration,
+    has_short_lengths: bool,
 ) -> Result<(), RequestError> {
     let source_time = match page.time {
         Some(time) if page.catalog_hash != 0 => time,
@@ -249,7 +249,7 @@ fn apply_page(
 
     let wanted_before = replication.wanted.len();
     stage_rows(tx, replication, &layers, page)?;
-    compare_sums(tx, replication, &layers, page, time)?;
+    compare_sums(tx, replication, &layers, page, time, has_short_lengths)?;
     let comparisons =
         (page.invalidated.len() + page.ranges.len()) * wanted_before.max(replication.wanted.len());
     tx.work_bytes.add(comparisons * COMPARISON_COST_BYTES);

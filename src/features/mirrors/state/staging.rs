@@ -176,6 +176,7 @@ pub(super) fn compare_sums(
     layers: &Layers,
     page: &Page,
     time: CommitTime,
+    has_short_lengths: bool,
 ) -> Result<(), RequestError> {
     let rows = page_size(page.page_bytes).rows * SUM_READS_PER_ROW;
     let mut budget_left = ScanBudget { rows, bytes: SCAN_PAGE_READ_BYTES_MAX };
@@ -191,7 +192,7 @@ pub(super) fn compare_sums(
 
         let id = *layers.get(&range.collection_id()).ok_or_else(malformed)?;
         let staged = staged_view(tx, id, range.sum_time(time, offset))?;
-        let mut sum = RangeSum::default();
+        let mut sum = RangeSum { has_short_lengths, ..RangeSum::default() };
         let read = range.read(tx, &staged, budget_left, |record| sum.add(&record, offset))?;
         budget_left = budget_left.minus(read.work);
         tx.work_bytes.add(read.work.bytes as usize);

@@ -1,0 +1,239 @@
+//! Translates the logged commands of level 3 whose encoding or meaning has changed.
+
+use bytes::Bytes;
+use prost::Message;
+use ratoon_core::features::branches::Restore;
+use ratoon_model::codec::encode_request;
+use ratoon_model::kv::View;
+use ratoon_model::proto::internal::v1::change_membership::Kind;
+use ratoon_model::proto::internal::v1::{ChangeMembership, ReceivePage, UpdateNode};
+use ratoon_model::proto::{client_from, collection_from, note_from, revision_from, v1};
+use ratoon_model::types::{Command, Index, KeyBounds, Principal, Request, Revision, Scope};
+use ratoon_store::history::{log, retention};
+use ratoon_store::key::Expiring;
+use ratoon_store::tables::{COLLECTIONS, DEADLINES, DROPPED};
+use ratoon_store::transaction::Transaction;
+use ratoon_store::{RequestError, StateError, catalog};
+
+use crate::derived::tag_of_hold;
+use crate::messages::request::Command as Old;
+use crate::messages::{self, CloneCollection, Hold, Limit, LogImport, OpenHold, Reset, ResetRange};
+use crate::messages::{FileCommand, SetPriority, Setting, Undrop};
+
+/// What an old request has become.
+pub enum Successor {
+    Same,
+    /// The encoded request with the same effect.
+    Request(Bytes),
+    /// 0.4.0 has refused it.
+    NoEffect,
+    /// No command adds a finished import to the commit history any more; see [`log_import`].
+    Import(LogImport),
+    /// Nothing has its effect. The text describes the command.
+    None(String),
+}
+
+/// Translates the request of the entry `index`, which follows the state in `view`.
+pub fn translate(view: &dyn View, index: Index, request: &Bytes) -> Result<Successor, StateError> {
+    match translate_if_valid(view, index, request) {
+        Ok(successor) => Ok(successor),
+        Err(RequestError::State(error)) => Err(error),
+        Err(_) => Ok(Successor::NoEffect),
+    }
+}
+
+fn translate_if_valid(
+    view: &dyn View,
+    index: Index,
+    request: &Bytes,
+) -> Result<Successor, RequestError> {
+    let Ok(messages::Request { session, client, client_key, command: Some(old) }) =
+        messages::Request::decode(request.clone())
+    else {
+        return Ok(Successor::Same);
+    };
+
+    // Any writer could renew or release a lock, and now only its holder or a node can.
+    let is_for_anyone = matches!(old, Old::RenewLock(_) | Old::ReleaseLock(_));
+    let command = match successor_of(view, index, old)? {
+        Ok(command) => command,
+        Err(other) => return Ok(other),
+    };
+    let request = if is_for_anyone || client.is_empty() {
+        Request { session: session.filter(|_| client.is_empty()), ..command.into() }
+    } else {
+        let client = Principal { name: client_from(&client)?, key: client_key.to_le_bytes() };
+        Request { session, client: Some(client), command }
+    };
+    Ok(Successor::Request(encode_request(&request)))
+}
+
+/// The command that replaces an old one, or else what has become of that.
+fn successor_of(
+    view: &dyn View,
+    index: Index,
+    old: Old,
+) -> Result<Result<Command, Successor>, RequestError> {
+    let configure = |namespace| v1::ConfigureNamespaceRequest { namespace, ..Default::default() };
+    let membership = |node, kind: Kind| ChangeMembership { node, kind: kind.into() };
+    Ok(Ok(match old {
+        Old::PromoteNode(old) => Command::ChangeMembership(membership(old.node, Kind::Promote)),
+        Old::RemoveNode(old) => Command::ChangeMembership(membership(old.node, Kind::Remove)),
+        Old::SetPriority(SetPriority { node, priority }) => {
+            Command::UpdateNode(UpdateNode { node, addresses: None, priority: Some(priority) })
+        }
+
+        Old::SetQuota(Limit { scope, value }) => {
+            v1::ConfigureNamespaceRequest { quota_bytes: Some(value), ..configure(scope) }.into()
+        }
+        Old::SetProtection(Limit { scope, value }) => {
+            let is_protected = Some(value != 0);
+            v1::ConfigureNamespaceRequest { is_protected, ..configure(scope) }.into()
+        }
+        Old::File(FileCommand { set_store: Some(Setting { namespace, value }) }) => {
+            v1::ConfigureNamespaceRequest { file_store: Some(value), ..configure(namespace) }.into()
+        }
+        Old::SetTtl(Limit { scope, value }) => match scope.parse::<Scope>()?.collection() {
+            Some(name) => {
+                let (collection, ttl_ms) = (Some((&name).into()), Some(value));
+                v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() }.into()
+            }
+            None => {
+                v1::ConfigureNamespaceRequest { ttl_ms: Some(value), ..configure(scope) }.into()
+            }
+        },
+        Old::CloneCollection(CloneCollection { source, revision, target, settings, ttl_ms }) => {
+            let source = collection_from(source)?.to_string();
+            let target = collection_from(target)?.to_string();
+            v1::CreateCloneRequest {
+                source,
+                target,
+                revision,
+                settings,
+                ttl_ms,
+                ..Default::default()
+            }
+            .into()
+        }
+
+        // A deletion without bounds now truncates. No key is less than a single 00.
+        Old::Truncate(request) => request.into(),
+        Old::DeleteRange(request) if request.start.is_empty() && request.end.is_empty() => {
+            v1::DeleteRangeRequest { start: Bytes::from_static(&[0]), ..request }.into()
+        }
+        Old::Undrop(undrop) => return restore_dropped(view, undrop),
+        Old::ResetRange(reset) => return restore_records(view, reset),
+        Old::Reset(Reset { collection, revision, step_rows, note }) => {
+            let whole = ResetRange { collection, revision, step_rows, note, ..Default::default() };
+            return restore_records(view, whole);
+        }
+
+        Old::OpenHold(OpenHold { collection, revision, ttl_ms }) => {
+            let tag = tag_of_hold(index).to_string();
+            v1::CreateTagRequest { collection, tag, revision, ttl_ms, ..Default::default() }.into()
+        }
+        Old::RenewHold(Hold { id, ttl_ms }) => {
+            let (collection, name) = (collection_of_hold(view, id)?, tag_of_hold(id));
+            let (tag, revision) = (name.to_string(), (&Revision::Tag(name)).into());
+            v1::CreateTagRequest { collection, tag, revision, ttl_ms, ..Default::default() }.into()
+        }
+        Old::CloseHold(Hold { id, .. }) => {
+            let (collection, tag) = (collection_of_hold(view, id)?, tag_of_hold(id).to_string());
+            v1::DropTagRequest { collection, tag, ..Default::default() }.into()
+        }
+        Old::CreateTag(request) if request.tag.starts_with("tmp-") => {
+            let command =
+                format!("which creates the tag {}, a name that now needs a TTL", request.tag);
+            return Ok(Err(Successor::None(command)));
+        }
+
+        Old::ReceivePage(page) => ReceivePage { has_short_lengths: true, ..page }.into(),
+        Old::DropSlot(Setting { namespace: scope, value: name }) => {
+            v1::SetWatchRequest { scope, name, drop: true, ..Default::default() }.into()
+        }
+        Old::RenewLock(v1::ReleaseLockRequest { collection, key, fence, .. }) => {
+            v1::AcquireLockRequest { collection, key, fence, ..Default::default() }.into()
+        }
+        Old::ReleaseLock(request) => request.into(),
+        Old::LogImport(import) => return Ok(Err(Successor::Import(import))),
+        Old::DeleteRange(_) | Old::CreateTag(_) | Old::File(_) => return Ok(Err(Successor::Same)),
+    }))
+}
+
+/// The collection whose tag has replaced a hold. None if the hold has ended.
+fn collection_of_hold(
+    view: &dyn View,
+    id: Index,
+) -> Result<Option<v1::CollectionName>, StateError> {
+    let wanted = tag_of_hold(id);
+    for deadline in DEADLINES.with_prefix(&[Expiring::TAG]).rows(view) {
+        if let (Expiring::Tag(collection_id, name), _) = deadline?
+            && name == wanted
+        {
+            return Ok(catalog::current_name(view, collection_id)?.map(|name| (&name).into()));
+        }
+    }
+    Ok(None)
+}
+
+fn restore_dropped(
+    view: &dyn View,
+    Undrop { collection, collection_id }: Undrop,
+) -> Result<Result<Command, Successor>, RequestError> {
+    let name = collection_from(collection)?;
+    let dropped = DROPPED.of(&name).all(view)?.into_iter();
+    let wanted = dropped.filter(|(id, _)| [0, id.0].contains(&collection_id));
+    let last_drop = wanted.map(|(_, at)| at.index).max();
+    let (Some(index), None) = (last_drop, COLLECTIONS.get(view, &name)?) else {
+        return Ok(Err(Successor::NoEffect));
+    };
+    let revision = (&Revision::Index(index - 1)).into();
+    Ok(Ok(v1::RestoreRequest { scope: name.to_string(), revision, ..Default::default() }.into()))
+}
+
+/// A reset changed the collection that had the name. A restore prefers the one that had it at the
+/// revision, so it is a successor only if they are the same.
+fn restore_records(
+    view: &dyn View,
+    ResetRange { collection, revision, start, end, step_rows, note }: ResetRange,
+) -> Result<Result<Command, Successor>, RequestError> {
+    let name = collection_from(collection)?;
+    let holder = catalog::collection(view, &name)?.collection_id;
+    let at = revision_from(revision.clone()).map_err(ratoon_model::types::Failure::from)?;
+    let whole = Restore::new((&name).into(), at, None, KeyBounds::default())?;
+    if let Ok((index, reversals)) = whole.reversals(view)
+        && reversals.iter().any(|it| it.decision.theirs.as_ref().is_none_or(|it| it.id != holder))
+    {
+        let command =
+            format!("which resets {name} to index {index}, when another collection had this name");
+        return Ok(Err(Successor::None(command)));
+    }
+
+    let scope = name.to_string();
+    Ok(Ok(v1::RestoreRequest {
+        scope,
+        revision,
+        start,
+        end,
+        step_rows,
+        note,
+        ..Default::default()
+    }
+    .into()))
+}
+
+/// Adds an import to the commit history, which keeps the content from before it.
+pub fn log_import(tx: &mut Transaction<'_>, import: LogImport) -> Result<(), RequestError> {
+    let name = collection_from(import.collection)?;
+    let entry = log::log_entry(tx, v1::log_entry::Kind::Import, note_from(import.note)?);
+    let entry = v1::LogEntry { changed: import.changed, ..entry };
+
+    // The import may have taken longer than the history reaches back.
+    let before = match retention::own_revision(tx, &name, &Revision::Index(import.undo_index)) {
+        Ok((_, before)) if import.undo_index > 0 => Some(before),
+        Err(RequestError::State(error)) => return Err(error.into()),
+        _ => None,
+    };
+    let id = tx.collection(&name)?.collection_id;
+    Ok(log::append_to_log(tx, id, entry, before)?)
+}
