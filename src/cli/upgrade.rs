@@ -112,8 +112,8 @@ impl Progress {
             format!("next: restart {} with the new release, one at a time", listed(&self.old))
         } else if self.can_finalize() {
             format!(
-                "next: `ratoon cluster upgrade --finalize` raises it to {available}; until then, the old \
-                 release can return"
+                "next: `ratoon cluster upgrade --finalize` raises it to {available}; until then, a \
+                 release that supports this level can return"
             )
         } else if !self.has_one_release {
             "the nodes run different releases, but there is no higher level".to_owned()

@@ -7,12 +7,14 @@ use ratoon_model::codec::encode_request;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::change_membership::Kind;
 use ratoon_model::proto::internal::v1::{ChangeMembership, ReceivePage, UpdateNode};
-use ratoon_model::proto::{client_from, collection_from, note_from, revision_from, v1};
-use ratoon_model::types::{Command, Index, KeyBounds, Principal, Request, Revision, Scope};
+use ratoon_model::proto::{client_from, collection_from, note_from, revision_from, scope_from, v1};
+use ratoon_model::types::{
+    Command, Failure, Index, KeyBounds, Name, Permission, Principal, Request, Revision, Scope,
+};
 use ratoon_store::history::{log, retention};
 use ratoon_store::key::Expiring;
 use ratoon_store::tables::{COLLECTIONS, DEADLINES, DROPPED};
-use ratoon_store::transaction::Transaction;
+use ratoon_store::transaction::{Transaction, hooks};
 use ratoon_store::{RequestError, StateError, catalog};
 
 use crate::derived::tag_of_hold;
@@ -27,10 +29,40 @@ pub enum Successor {
     Request(Bytes),
     /// 0.4.0 has refused it.
     NoEffect,
-    /// No command adds a finished import to the commit history any more; see [`log_import`].
-    Import(LogImport),
+    Direct(Direct),
     /// Nothing has its effect. The text describes the command.
     None(String),
+}
+
+/// An effect that no command has any more, but that the store can still have.
+pub struct Direct {
+    client: String,
+    effect: Effect,
+}
+
+enum Effect {
+    LogImport(LogImport),
+    /// Its name begins with `tmp-`, which now needs a TTL.
+    CreateTag(v1::CreateTagRequest),
+}
+
+impl Direct {
+    /// Whether it only adds a line to the commit history.
+    pub fn is_dispensable(&self) -> bool {
+        matches!(self.effect, Effect::LogImport(_))
+    }
+
+    pub fn perform(self, tx: &mut Transaction<'_>) -> Result<(), RequestError> {
+        if !self.client.is_empty() {
+            tx.client = tx.state.register.clients.get(&client_from(&self.client)?).cloned();
+        }
+        match self.effect {
+            Effect::LogImport(import) => log_import(tx, import)?,
+            Effect::CreateTag(request) => create_tag(tx, request)?,
+        }
+        let may_overdraw = true;
+        hooks::settle(tx, may_overdraw)
+    }
 }
 
 /// Translates the request of the entry `index`, which follows the state in `view`.
@@ -51,6 +83,16 @@ fn translate_if_valid(
         messages::Request::decode(request.clone())
     else {
         return Ok(Successor::Same);
+    };
+
+    let old = match old {
+        Old::LogImport(import) => {
+            return Ok(Successor::Direct(Direct { client, effect: Effect::LogImport(import) }));
+        }
+        Old::CreateTag(tag) if tag.tag.starts_with("tmp-") => {
+            return Ok(Successor::Direct(Direct { client, effect: Effect::CreateTag(tag) }));
+        }
+        old => old,
     };
 
     // Any writer could renew or release a lock, and now only its holder or a node can.
@@ -141,11 +183,6 @@ fn successor_of(
             let (collection, tag) = (collection_of_hold(view, id)?, tag_of_hold(id).to_string());
             v1::DropTagRequest { collection, tag, ..Default::default() }.into()
         }
-        Old::CreateTag(request) if request.tag.starts_with("tmp-") => {
-            let command =
-                format!("which creates the tag {}, a name that now needs a TTL", request.tag);
-            return Ok(Err(Successor::None(command)));
-        }
 
         Old::ReceivePage(page) => ReceivePage { has_short_lengths: true, ..page }.into(),
         Old::DropSlot(Setting { namespace: scope, value: name }) => {
@@ -155,8 +192,9 @@ fn successor_of(
             v1::AcquireLockRequest { collection, key, fence, ..Default::default() }.into()
         }
         Old::ReleaseLock(request) => request.into(),
-        Old::LogImport(import) => return Ok(Err(Successor::Import(import))),
-        Old::DeleteRange(_) | Old::CreateTag(_) | Old::File(_) => return Ok(Err(Successor::Same)),
+        Old::DeleteRange(_) | Old::CreateTag(_) | Old::File(_) | Old::LogImport(_) => {
+            return Ok(Err(Successor::Same));
+        }
     }))
 }
 
@@ -199,7 +237,7 @@ fn restore_records(
 ) -> Result<Result<Command, Successor>, RequestError> {
     let name = collection_from(collection)?;
     let holder = catalog::collection(view, &name)?.collection_id;
-    let at = revision_from(revision.clone()).map_err(ratoon_model::types::Failure::from)?;
+    let at = revision_from(revision.clone()).map_err(Failure::from)?;
     let whole = Restore::new((&name).into(), at, None, KeyBounds::default())?;
     if let Ok((index, reversals)) = whole.reversals(view)
         && reversals.iter().any(|it| it.decision.theirs.as_ref().is_none_or(|it| it.id != holder))
@@ -223,7 +261,7 @@ fn restore_records(
 }
 
 /// Adds an import to the commit history, which keeps the content from before it.
-pub fn log_import(tx: &mut Transaction<'_>, import: LogImport) -> Result<(), RequestError> {
+fn log_import(tx: &mut Transaction<'_>, import: LogImport) -> Result<(), RequestError> {
     let name = collection_from(import.collection)?;
     let entry = log::log_entry(tx, v1::log_entry::Kind::Import, note_from(import.note)?);
     let entry = v1::LogEntry { changed: import.changed, ..entry };
@@ -236,4 +274,14 @@ pub fn log_import(tx: &mut Transaction<'_>, import: LogImport) -> Result<(), Req
     };
     let id = tx.collection(&name)?.collection_id;
     Ok(log::append_to_log(tx, id, entry, before)?)
+}
+
+fn create_tag(tx: &mut Transaction<'_>, request: v1::CreateTagRequest) -> Result<(), RequestError> {
+    let scope = scope_from(request.collection, &request.namespace)?;
+    if let Some(client) = &tx.client {
+        client.require(&scope.namespace, Permission::Own)?;
+    }
+    let tag = Name::parse("tag", &request.tag)?;
+    let revision = revision_from(request.revision).map_err(Failure::from)?;
+    retention::create_tag(tx, &scope, &tag, &revision, note_from(request.note)?, None).map(drop)
 }

@@ -1,5 +1,6 @@
 //! Rebuilds the rows that level 4 derives from others, and that level 3 lacked or derived differently.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use ratoon_core::features::branches::merge::messages::{BranchBase, Pairing, Partner};
@@ -11,12 +12,18 @@ use ratoon_core::features::mirrors::tables::REPLICATIONS;
 use ratoon_core::features::quotas::charges;
 use ratoon_core::features::quotas::tables::{ACCOUNTS, Account};
 use ratoon_model::kv::{Family, View};
+use ratoon_model::proto::internal::v1::LogRow;
+use ratoon_model::proto::v1::{LogEntry, log_entry::Kind};
 use ratoon_model::types::{CollectionId, Index, Name};
+use ratoon_store::commits::known_time_of;
+use ratoon_store::history::log::count_all;
 use ratoon_store::key::{Expiring, RetainedBy};
 use ratoon_store::read::members::members;
 use ratoon_store::stored::{Charge, Commit, Deadline, Retention, Tag};
 use ratoon_store::table::{AnyTable, Writer};
-use ratoon_store::tables::{DEADLINES, DUE, LAYERS, NAMESPACES, RETENTIONS, TAGS};
+use ratoon_store::tables::{
+    CLONE_AUDIT, DATA_AUDIT, DEADLINES, DROPPED, DUE, LAYERS, LOG, NAMESPACES, RETENTIONS, TAGS,
+};
 use ratoon_store::transaction::Transaction;
 use ratoon_store::{StateError, catalog};
 use slog::{Logger, info};
@@ -42,9 +49,13 @@ pub fn rebuild(
 
     for row in REPLICATIONS.scan().rows(old) {
         let (scope, replication) = row?;
-        migration.edit(|tx| Ok(store_replication(tx, &scope, &replication)))?;
+        migration.edit(|tx| {
+            store_replication(tx, &scope, &replication);
+            Ok(())
+        })?;
     }
     requeue_chunks(old, migration)?;
+    migration.edit(log_drops)?;
 
     if FINALIZED.get(old, &())?.is_some() {
         records::convert(old, migration, logger)?;
@@ -105,12 +116,42 @@ fn replace_hold(tx: &mut Transaction<'_>, id: Index, hold: Hold) -> Result<(), S
     uncount(tx, &tag)
 }
 
+/// Adds the drop of each restorable collection to its commit history, where `ratoon log` looks for it.
+fn log_drops(tx: &mut Transaction<'_>) -> Result<(), StateError> {
+    let mut drops = BTreeMap::<_, Vec<CollectionId>>::new();
+    for ((name, id), dropped) in DROPPED.scan().all(tx)? {
+        // A merge has logged its drops already.
+        if LOG.get(tx, &(id, Reverse(dropped.index)))?.is_none() {
+            drops.entry((dropped.index, name.namespace)).or_default().push(id);
+        }
+    }
+
+    for ((index, _), ids) in drops {
+        let unix_ms = known_time_of(tx, index)?.unwrap_or(tx.time()).unix.as_millis();
+        let audited = DATA_AUDIT.get(tx, &index)?.or(CLONE_AUDIT.get(tx, &index)?);
+        let client = audited.map(|audited| audited.client).unwrap_or_default();
+        let kind = Kind::Drop.into();
+        let dropped =
+            LogEntry { kind, index, unix_ms, client, dropped: true, ..Default::default() };
+        for id in &ids {
+            let mut entry = dropped.clone();
+            count_all(&mut entry, &tx.layer(tx.descriptor(*id)?.layer)?);
+            let sequence = LOG.of(id).first(tx)?.map_or(0, |(_, newest)| newest.sequence + 1);
+            let siblings = ids.len() as u64 - 1;
+            let row = LogRow { entry: Some(entry), sequence, siblings, ..LogRow::default() };
+            LOG.put(tx, &(*id, Reverse(index)), &row);
+        }
+    }
+    Ok(())
+}
+
 /// Fills the queues of unused chunks again, whose rows now say who pays for a chunk. It also removes
 /// the namespaces that have a chunk without a claim; `records.rs` gives claims to those that use it.
 fn requeue_chunks(old: &dyn View, migration: &mut Migration<'_>) -> Result<(), StateError> {
     for row in UNREFERENCED.range().rows(old) {
         let (key, _) = row?;
-        migration.edit(|tx| Ok(tx.delete_bytes(Family::Meta, key)))?;
+        migration.batch.delete(Family::Meta, key);
+        migration.save_if_large()?;
     }
 
     for row in CHUNKS.scan().rows(old) {

@@ -179,8 +179,12 @@ fn replay(
     let mut tail = Vec::new();
     while migration.applied() < log.last_index() {
         for entry in read(migration.applied() + 1, log.last_index())? {
-            let (translated, _) =
+            let (translated, direct) =
                 migration.translate_and_apply(logged_entry(&entry).map_err(corrupt)?)?;
+            if direct.is_some_and(|direct| !direct.is_dispensable()) {
+                let problem = format!("only 0.4.0 can commit entry {}", entry.index);
+                return Err(Source::Directory.refuse(problem, false));
+            }
             tail.push(with_data(&entry, translated.data).map_err(corrupt)?);
         }
     }

@@ -26,12 +26,12 @@ use ratoon_model::proto::internal::v1::LoggedEntry;
 use ratoon_model::storage::StateStorage;
 use ratoon_model::types::{Code, Failure, FeatureLevel, FeatureLevels, Index, Release};
 use ratoon_storage::StateDb;
+use ratoon_store::transaction::Transaction;
 use ratoon_store::transaction::overlay::Overlay;
-use ratoon_store::transaction::{Transaction, hooks};
 use ratoon_store::{RequestError, State, StateError, apply, chained, to_committed};
 use slog::Logger;
 
-use self::commands::Successor;
+use self::commands::{Direct, Successor};
 pub use self::directory::{Error, is_due, migrate_directory};
 pub use self::rows::is_old;
 
@@ -57,8 +57,8 @@ impl Source {
         let start = match self {
             Source::Directory => "start the cluster with ratoon 0.4.0",
             Source::Backup => {
-                "run `ratoon init --data DATA --from URL --key-file FILE` with ratoon 0.4.0, start \
-                 that node with 0.4.0"
+                "restore this point with ratoon 0.4.0 (`ratoon init --data DATA --profile NAME --from URL \
+                 --key-file FILE --at INDEX`), start that node with 0.4.0"
             }
         };
         let finalize = if needs_finalizing { "run `ratoon upgrade finalize`, " } else { "" };
@@ -126,15 +126,12 @@ impl<'a> Migration<'a> {
 
     /// Applies an entry of the old log that is known to be committed.
     pub fn apply(&mut self, entry: LoggedEntry) -> Result<(), Failure> {
-        if let (_, Some(import)) = self.translate_and_apply(entry)? {
+        if let (_, Some(direct)) = self.translate_and_apply(entry)? {
             self.edit(|tx| {
                 let counters = tx.state.counters.clone();
                 // 0.4.0 has refused the entry for the same reasons.
-                let logged = tx.attempt(|tx| {
-                    commands::log_import(tx, import)?;
-                    hooks::settle(tx, true)
-                });
-                if let Err(RequestError::State(error)) = logged {
+                let performed = tx.attempt(|tx| direct.perform(tx));
+                if let Err(RequestError::State(error)) = performed {
                     return Err(error);
                 }
                 apply::close(tx, &counters);
@@ -151,13 +148,13 @@ impl<'a> Migration<'a> {
         Ok(records::verify(&*self.db.view_for_sweep(), logger)?)
     }
 
-    /// Applies an entry to the batch. Returns it as this release logs it, and the import that it ends.
+    /// Applies an entry to the batch. Returns it as this release logs it, and what remains to be done.
     fn translate_and_apply(
         &mut self,
         mut entry: LoggedEntry,
-    ) -> Result<(LoggedEntry, Option<messages::LogImport>), Failure> {
+    ) -> Result<(LoggedEntry, Option<Direct>), Failure> {
         let view = self.db.latest();
-        let mut import = None;
+        let mut direct = None;
         // The first entry of a leader has no data.
         if !entry.data.is_empty() {
             let (time, request) = decode_entry(entry.data.clone())?;
@@ -166,9 +163,9 @@ impl<'a> Migration<'a> {
                 Successor::Same => {}
                 Successor::Request(request) => entry.data = encode_entry(time, &request),
                 Successor::NoEffect => entry.data = encode_entry(time, &[]),
-                Successor::Import(logged) => {
+                Successor::Direct(effect) => {
                     entry.data = encode_entry(time, &[]);
-                    import = Some(logged);
+                    direct = Some(effect);
                 }
                 Successor::None(command) => {
                     let problem = format!("only 0.4.0 can apply entry {}, {command}", entry.index);
@@ -179,7 +176,7 @@ impl<'a> Migration<'a> {
 
         let committed = to_committed(entry.clone(), &self.state);
         match self.state.apply(&view, &mut self.batch, &committed) {
-            Ok(_) => Ok((entry, import)),
+            Ok(_) => Ok((entry, direct)),
             Err(error @ StateError::TooOld { .. }) => Err(self.source.refuse(error, false)),
             Err(error) => Err(error.into()),
         }

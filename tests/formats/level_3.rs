@@ -29,12 +29,15 @@ impl Unpacked {
         assert!(watched.contains("frank") && !watched.contains("erin"), "{watched}");
         let log = self.ok(&format!("ratoon log {round}/imported; ratoon tag list {round}/users"));
         assert!(log.contains("In steps") && log.matches("tmp-hold-").count() == 1, "{log}");
+        let log = self.ok(&format!("RATOON_JSON= ratoon log {round}/ --limit 1000"));
+        assert!(log.contains(&format!("{round}/dropped")) && !log.contains(" by \n"), "{log}");
 
         let read = self.ok(&format!(
             "ratoon merge {round}/draft --theirs >/dev/null
              ratoon merge {round}-lab/ --ours >/dev/null
              ratoon restore {round}/dropped >/dev/null
              ratoon tag drop {round}/users tmp-hold-$(<{round}.hold) >/dev/null
+             ratoon tag drop {round}/users tmp-mine >/dev/null
              yes {round} | head -c 17M >input || true
              http {round} files/{round}/large/again --fail-with-body -T input
              export RATOON_JSON=

@@ -171,21 +171,24 @@ def follow_the_hint_of_a_refusal(old, new, directory):
     machines.start("1")
     try:
         machines.run("collection", "create", "default/notes")
-        machines.run("put", "default/notes", "key", "value")
-        machines.run("tag", "create", "default/notes", "tmp-mine")
+        machines.run("collection", "create", "default/draft")
+        index = json.loads(machines.run("put", "default/draft", "key", "value", "--json"))["version"]
+        machines.run("put", "default/draft", "key", "mistake")
+        machines.run("collection", "rename", "default/notes", "default/archive")
+        machines.run("collection", "rename", "default/draft", "default/notes")
+        machines.run("collection", "reset", f"default/notes@{index}")
         machines.kill("1")
 
         machines.program = new
         refusal = machines.attempt("start", *machines.flags["1"]).stderr
-        assert "tmp-mine" in refusal and "start the cluster with ratoon 0.4.0" in refusal, refusal
+        assert "resets default/notes" in refusal and "start the cluster with ratoon 0.4.0" in refusal, refusal
 
         machines.program = old
         machines.start("1")
         machines.run("get", "default/notes", "key")
         machines.program = new
         machines.restart("1")
-        assert machines.run("get", "default/notes@tmp-mine", "key") == "value"
-        machines.run("tag", "drop", "default/notes", "tmp-mine", "--yes")
+        assert machines.run("get", "default/notes", "key") == "value"
     finally:
         machines.kill("1")
 

@@ -37,6 +37,7 @@ ratoon put $R/users alice '{"age": 8}'
 for name in bob carol dave erin tmp/1 tmp/2; do ratoon put $R/users $name "{\"name\": \"$name\"}"; done
 ratoon put $R/users 00ff --key-hex binary --content-type application/octet-stream
 ratoon tag create $R/users before -m 'Before the changes'
+ratoon tag create $R/users tmp-mine
 ratoon patch $R/users alice '{"city": "Oslo"}'
 ratoon delete $R/users bob
 index 1 >$R.index

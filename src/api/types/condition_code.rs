@@ -196,7 +196,7 @@ conditions! {
         "`ratoon du` shows what it stores; delete data, or raise the quota with `ratoon namespace set --quota`";
     /// A node supports a higher feature level than the cluster has.
     UpgradeUnfinalized = "upgrade_unfinalized", Notice, after 0 s,
-        "the old release can still return, and new formats are not used; `ratoon cluster upgrade` shows the next step";
+        "a release that supports this level can still return, and new formats are not used; `ratoon cluster upgrade` shows the next step";
     /// A background job keeps failing, or one of its steps has missed its deadline.
     JobFailing = "job_failing", Warning, after 30 s,
         "a failed step is repeated by itself; if one hangs, restart the node; `ratoon status --jobs` shows all jobs";
