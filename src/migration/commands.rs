@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use prost::Message;
 use ratoon_core::features::branches::Restore;
-use ratoon_model::codec::encode_request;
 use ratoon_model::kv::View;
 use ratoon_model::proto::internal::v1::change_membership::Kind;
 use ratoon_model::proto::internal::v1::{ChangeMembership, ReceivePage, UpdateNode};
@@ -25,13 +24,19 @@ use crate::messages::{FileCommand, SetPriority, Setting, Undrop};
 /// What an old request has become.
 pub enum Successor {
     Same,
-    /// The encoded request with the same effect.
-    Request(Bytes),
+    /// The request with the same effect.
+    Request(Box<Request>),
     /// 0.4.0 has refused it.
     NoEffect,
     Direct(Direct),
     /// Nothing has its effect. The text describes the command.
     None(String),
+}
+
+impl Successor {
+    fn of(command: impl Into<Command>) -> Successor {
+        Successor::Request(Box::new(Request::from(command.into())))
+    }
 }
 
 /// An effect that no command has any more, but that the store can still have.
@@ -85,40 +90,32 @@ fn translate_if_valid(
         return Ok(Successor::Same);
     };
 
-    let old = match old {
-        Old::LogImport(import) => {
-            return Ok(Successor::Direct(Direct { client, effect: Effect::LogImport(import) }));
-        }
-        Old::CreateTag(tag) if tag.tag.starts_with("tmp-") => {
-            return Ok(Successor::Direct(Direct { client, effect: Effect::CreateTag(tag) }));
-        }
-        old => old,
-    };
-
     // Any writer could renew or release a lock, and now only its holder or a node can.
     let is_for_anyone = matches!(old, Old::RenewLock(_) | Old::ReleaseLock(_));
-    let command = match successor_of(view, index, old)? {
-        Ok(command) => command,
-        Err(other) => return Ok(other),
-    };
-    let request = if is_for_anyone || client.is_empty() {
-        Request { session: session.filter(|_| client.is_empty()), ..command.into() }
-    } else {
-        let client = Principal { name: client_from(&client)?, key: client_key.to_le_bytes() };
-        Request { session, client: Some(client), command }
-    };
-    Ok(Successor::Request(encode_request(&request)))
+    let mut successor = successor_of(view, index, &client, old)?;
+    if let Successor::Request(request) = &mut successor
+        && !is_for_anyone
+    {
+        request.session = session;
+        if !client.is_empty() {
+            let name = client_from(&client)?;
+            request.client = Some(Principal { name, key: client_key.to_le_bytes() });
+        }
+    }
+    Ok(successor)
 }
 
-/// The command that replaces an old one, or else what has become of that.
+/// What a command has become. A request has no sender yet.
 fn successor_of(
     view: &dyn View,
     index: Index,
+    client: &str,
     old: Old,
-) -> Result<Result<Command, Successor>, RequestError> {
+) -> Result<Successor, RequestError> {
     let configure = |namespace| v1::ConfigureNamespaceRequest { namespace, ..Default::default() };
     let membership = |node, kind: Kind| ChangeMembership { node, kind: kind.into() };
-    Ok(Ok(match old {
+    let direct = |effect| Ok(Successor::Direct(Direct { client: client.to_owned(), effect }));
+    let command: Command = match old {
         Old::PromoteNode(old) => Command::ChangeMembership(membership(old.node, Kind::Promote)),
         Old::RemoveNode(old) => Command::ChangeMembership(membership(old.node, Kind::Remove)),
         Old::SetPriority(SetPriority { node, priority }) => {
@@ -192,10 +189,13 @@ fn successor_of(
             v1::AcquireLockRequest { collection, key, fence, ..Default::default() }.into()
         }
         Old::ReleaseLock(request) => request.into(),
-        Old::DeleteRange(_) | Old::CreateTag(_) | Old::File(_) | Old::LogImport(_) => {
-            return Ok(Err(Successor::Same));
+        Old::LogImport(import) => return direct(Effect::LogImport(import)),
+        Old::CreateTag(tag) if tag.tag.starts_with("tmp-") => {
+            return direct(Effect::CreateTag(tag));
         }
-    }))
+        Old::DeleteRange(_) | Old::CreateTag(_) | Old::File(_) => return Ok(Successor::Same),
+    };
+    Ok(Successor::of(command))
 }
 
 /// The collection whose tag has replaced a hold. None if the hold has ended.
@@ -217,16 +217,20 @@ fn collection_of_hold(
 fn restore_dropped(
     view: &dyn View,
     Undrop { collection, collection_id }: Undrop,
-) -> Result<Result<Command, Successor>, RequestError> {
+) -> Result<Successor, RequestError> {
     let name = collection_from(collection)?;
     let dropped = DROPPED.of(&name).all(view)?.into_iter();
     let wanted = dropped.filter(|(id, _)| [0, id.0].contains(&collection_id));
     let last_drop = wanted.map(|(_, at)| at.index).max();
     let (Some(index), None) = (last_drop, COLLECTIONS.get(view, &name)?) else {
-        return Ok(Err(Successor::NoEffect));
+        return Ok(Successor::NoEffect);
     };
     let revision = (&Revision::Index(index - 1)).into();
-    Ok(Ok(v1::RestoreRequest { scope: name.to_string(), revision, ..Default::default() }.into()))
+    Ok(Successor::of(v1::RestoreRequest {
+        scope: name.to_string(),
+        revision,
+        ..Default::default()
+    }))
 }
 
 /// A reset changed the collection that had the name. A restore prefers the one that had it at the
@@ -234,7 +238,7 @@ fn restore_dropped(
 fn restore_records(
     view: &dyn View,
     ResetRange { collection, revision, start, end, step_rows, note }: ResetRange,
-) -> Result<Result<Command, Successor>, RequestError> {
+) -> Result<Successor, RequestError> {
     let name = collection_from(collection)?;
     let holder = catalog::collection(view, &name)?.collection_id;
     let at = revision_from(revision.clone()).map_err(Failure::from)?;
@@ -244,11 +248,11 @@ fn restore_records(
     {
         let command =
             format!("which resets {name} to index {index}, when another collection had this name");
-        return Ok(Err(Successor::None(command)));
+        return Ok(Successor::None(command));
     }
 
     let scope = name.to_string();
-    Ok(Ok(v1::RestoreRequest {
+    Ok(Successor::of(v1::RestoreRequest {
         scope,
         revision,
         start,
@@ -256,8 +260,7 @@ fn restore_records(
         step_rows,
         note,
         ..Default::default()
-    }
-    .into()))
+    }))
 }
 
 /// Adds an import to the commit history, which keeps the content from before it.

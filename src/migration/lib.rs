@@ -19,7 +19,7 @@ mod rows;
 use std::fmt::Display;
 
 use ratoon_core::FEATURES;
-use ratoon_model::codec::{decode_entry, encode_entry};
+use ratoon_model::codec::{decode_entry, encode_entry, encode_request};
 use ratoon_model::kv::{Batch, Family, View};
 use ratoon_model::limits::MIB;
 use ratoon_model::proto::internal::v1::LoggedEntry;
@@ -161,7 +161,9 @@ impl<'a> Migration<'a> {
             let rows = Overlay::new(&view, &mut self.batch);
             match commands::translate(&rows, entry.index, &request)? {
                 Successor::Same => {}
-                Successor::Request(request) => entry.data = encode_entry(time, &request),
+                Successor::Request(request) => {
+                    entry.data = encode_entry(time, &encode_request(&request));
+                }
                 Successor::NoEffect => entry.data = encode_entry(time, &[]),
                 Successor::Direct(effect) => {
                     entry.data = encode_entry(time, &[]);
