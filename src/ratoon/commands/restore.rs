@@ -215,7 +215,10 @@ async fn require_same_tags(
 /// The tags that come with a restore, oldest first.
 fn lasting_tags(view: &dyn View, source: &CollectionName) -> Result<Vec<v1::Tag>, Failure> {
     let mut tags = read::list_tags_up_to(view, source, usize::MAX)?;
-    tags.retain(|tag| tag.expires_unix_ms.is_none());
+    // A tag with a temporary name lacks a TTL only if it was migrated, and cannot be created again.
+    let is_temporary =
+        |name: &str| Name::parse("tag", name).is_ok_and(|name| name.is_temporary_tag());
+    tags.retain(|tag| tag.expires_unix_ms.is_none() && !is_temporary(&tag.name));
     tags.sort_by_key(|tag| tag.index);
     Ok(tags)
 }
