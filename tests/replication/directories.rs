@@ -61,7 +61,9 @@ fn no_file_is_acknowledged_from_a_directory_that_only_its_node_sees() {
     mount(&cluster, 3, "unmounted");
     run(&cluster, &format!("random f 300k; ratoon {put}; cp f first"));
     mount(&cluster, 2, "unmounted");
-    run(&cluster, &format!("random f 300k; fails store_failed {put}; same c f first {at_first}"));
+    // An upload retries until its timeout.
+    run(&cluster, &format!("random f 300k; fails store_failed {put} --timeout 20s"));
+    run(&cluster, &format!("same c f first {at_first}"));
 }
 
 #[test]
