@@ -134,7 +134,8 @@ fn successor_of(
         }
         Old::SetTtl(Limit { scope, value }) => match scope.parse::<Scope>()?.collection() {
             Some(name) => {
-                let (collection, ttl_ms) = (Some((&name).into()), Some(value));
+                let collection = Some((&name).into());
+                let ttl_ms = Some(value);
                 v1::ConfigureCollectionRequest { collection, ttl_ms, ..Default::default() }.into()
             }
             None => {
@@ -172,12 +173,14 @@ fn successor_of(
             v1::CreateTagRequest { collection, tag, revision, ttl_ms, ..Default::default() }.into()
         }
         Old::RenewHold(Hold { id, ttl_ms }) => {
-            let (collection, name) = (collection_of_hold(view, id)?, tag_of_hold(id));
-            let (tag, revision) = (name.to_string(), (&Revision::Tag(name)).into());
+            let collection = collection_of_hold(view, id)?;
+            let tag = tag_of_hold(id).to_string();
+            let revision = (&Revision::Tag(tag_of_hold(id))).into();
             v1::CreateTagRequest { collection, tag, revision, ttl_ms, ..Default::default() }.into()
         }
         Old::CloseHold(Hold { id, .. }) => {
-            let (collection, tag) = (collection_of_hold(view, id)?, tag_of_hold(id).to_string());
+            let collection = collection_of_hold(view, id)?;
+            let tag = tag_of_hold(id).to_string();
             v1::DropTagRequest { collection, tag, ..Default::default() }.into()
         }
 
@@ -243,12 +246,16 @@ fn restore_records(
     let holder = catalog::collection(view, &name)?.collection_id;
     let at = revision_from(revision.clone()).map_err(Failure::from)?;
     let whole = Restore::new((&name).into(), at, None, KeyBounds::default())?;
-    if let Ok((index, reversals)) = whole.reversals(view)
-        && reversals.iter().any(|it| it.decision.theirs.as_ref().is_none_or(|it| it.id != holder))
-    {
-        let command =
-            format!("which resets {name} to index {index}, when another collection had this name");
-        return Ok(Successor::None(command));
+    if let Ok((index, reversals)) = whole.reversals(view) {
+        for reversal in reversals {
+            let restored = reversal.decision.theirs.map(|collection| collection.id);
+            if restored != Some(holder) {
+                let command = format!(
+                    "which resets {name} to index {index}, when another collection had this name"
+                );
+                return Ok(Successor::None(command));
+            }
+        }
     }
 
     let scope = name.to_string();

@@ -187,7 +187,8 @@ fn presume_base(
             .map(|(member, descriptor)| (member.id, (member, descriptor)))
             .collect())
     };
-    let (clones, sources) = (members_of(clone)?, members_of(&source)?);
+    let clones = members_of(clone)?;
+    let sources = members_of(&source)?;
     let pair = |name: &str, in_clone, in_source| {
         Pairing::new(name, Partner::new(in_clone, 0), Partner::new(in_source, 0))
     };

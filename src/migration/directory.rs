@@ -51,7 +51,7 @@ fn corrupt(error: impl ToString) -> Failure {
 
 /// Whether the directory must be migrated before it is opened. Fails if it is too old for that.
 pub fn is_due(data: &Path) -> Result<bool, Failure> {
-    // Whoever opens an unreadable directory reports that.
+    // `DataDir::open` reports the I/O error of an unreadable directory.
     let Ok(Some(level)) = DataDir::unlocked(data).feature_level() else { return Ok(false) };
     require_level(Source::Directory, level)?;
     Ok(level == OLD_LEVEL)
@@ -98,9 +98,11 @@ fn build(data: &DataDir, options: &Options, logger: &Logger) -> Result<(), Error
     convert_seeds(data, &new)?;
 
     // A node that was waiting for its first snapshot has no state.
-    let (mut start, mut tail) = (log.start(), Vec::new());
+    let mut start = log.start();
+    let mut tail = Vec::new();
     if let Some(generation) = data.current_generation()? {
-        let (from, to) = (data.generation(generation), new.generation(generation));
+        let from = data.generation(generation);
+        let to = new.generation(generation);
         let old = StateDb::open_at_least(&from, start.index, &databases, options)?;
         require_space(data, &*old.view(), &log)?;
         old.checkpoint(&to)?;
@@ -140,7 +142,8 @@ fn require_space(data: &DataDir, old: &dyn View, log: &RaftLog) -> Result<(), Er
     }
 
     // A compaction holds both its input and its output.
-    let (needed, free) = (2 * rewritten + SPARE_BYTES, data.free_bytes()?);
+    let needed = 2 * rewritten + SPARE_BYTES;
+    let free = data.free_bytes()?;
     if needed <= free {
         return Ok(());
     }

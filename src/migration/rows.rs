@@ -330,3 +330,18 @@ fn session(_: &dyn View, row: &[u8]) -> Result<Vec<u8>, StateError> {
     });
     Ok(encode(&stored::Session { client, last_use, sequence, outcome }))
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_field_of_a_row_may_be_absent() {
+        assert_eq!(decode::<(u64, u64)>(1, &[1, 7, 9]).unwrap(), (7, 9));
+        assert_eq!(decode::<(u64, u64)>(1, &[1, 7]).unwrap(), (7, 0));
+        for malformed in [&[1][..], &[1, 7, 9, 9], &[2, 7, 9]] {
+            assert!(decode::<(u64, u64)>(1, malformed).is_err(), "{malformed:?}");
+        }
+    }
+}
