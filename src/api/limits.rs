@@ -51,8 +51,6 @@ pub const NAMESPACE_COLLECTIONS_MAX: usize = CLONES_PER_COMMAND_MAX;
 pub const PREFIX_COLLECTIONS_MAX: usize = 200;
 /// Versions in one page of the history of a key; each needs a lookup of its commit time.
 pub const HISTORY_PAGE_VERSIONS_MAX: usize = 256;
-/// Range tombstones of one layer.
-pub const RANGES_PER_LAYER_MAX: u64 = 1_000;
 /// Size of the range tombstones that a reader of many collections caches, in addition to the
 /// tombstones of its current collection.
 pub const RANGE_CACHE_BYTES_MAX: u64 = 4 * MIB as u64;
@@ -242,10 +240,8 @@ pub const APPEND_ENTRIES_MAX: usize = 1 << 18;
 
 // Raft log on disk.
 
-/// Size of one WAL file of the Raft log. A correct file exceeds the memtable by at most one batch.
-pub const RAFT_WAL_FILE_BYTES_MAX: u64 = GIB as u64;
-/// Maximum of the setting for the Raft log's memtable size.
-pub const RAFT_MEMTABLE_BYTES_MAX: usize = 256 * MIB;
+/// Size of one segment file of the Raft log. A correct file exceeds its planned size by at most one write.
+pub const RAFT_SEGMENT_BYTES_MAX: u64 = GIB as u64;
 
 // Snapshots and their transfer.
 
@@ -377,8 +373,7 @@ const _: () = assert!(APPEND_BYTES_MAX as usize / 5 < APPEND_ENTRIES_MAX);
 const _: () = assert!(BATCH_WRITES_MAX < MESSAGE_FIELDS_MAX);
 const _: () = assert!(SCAN_PAGE_RECORDS_MAX < MESSAGE_FIELDS_MAX);
 const _: () = assert!(APPEND_BYTES_MAX as usize + ENTRY_BYTES_MAX + MIB <= RAFT_FRAME_BYTES_MAX);
-const _: () =
-    assert!(RAFT_MEMTABLE_BYTES_MAX as u64 + UNCOMMITTED_BYTES_MAX < RAFT_WAL_FILE_BYTES_MAX);
+const _: () = assert!(2 * UNCOMMITTED_BYTES_MAX < RAFT_SEGMENT_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + MIB <= GRPC_MESSAGE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX + MIB <= GRPC_MESSAGE_BYTES_MAX);
 // By default, gRPC clients refuse messages over 4 MiB. The encoding adds less than 64 bytes to a record.

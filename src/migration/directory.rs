@@ -1,7 +1,7 @@
 //! Migrates a data directory.
 //!
 //! The new state, Raft log and seeds are built in `DataDir::migrating`, where the state shares its
-//! table files with the old one. Until one write of the file `LEVEL` commits them, 0.4.0 can still open
+//! table files with the old one. Until one write of the file `LEVEL` commits them, the old release can still open
 //! the directory. From then on, every `DataDir::open` completes the switch.
 
 use std::path::Path;
@@ -14,17 +14,19 @@ use ratoon_model::proto::internal::v1::Corruption;
 use ratoon_model::storage::{Generations, LogStorage, StateStorage, StorageError};
 use ratoon_model::types::{Code, Failure, NodeId, ShownSize};
 use ratoon_raft::{logged_entry, with_data};
-use ratoon_storage::{DataDir, Options, RaftLog, Shared, StateDb, durable_file};
+use ratoon_storage::{
+    DataDir, LAYOUT_LEVEL, Options, RaftLog, Shared, StateDb, TORN_FILE, durable_file,
+};
 use ratoon_store::stored::Node;
 use ratoon_store::table::KeyRange;
 use slog::{Logger, info, warn};
 
 use crate::rows::{FINALIZED, OldNode};
-use crate::{BATCH_BYTES, Migration, NEW_LEVEL, OLD_LEVEL, Source, require_level};
+use crate::{BATCH_BYTES, Migration, OLD_LEVEL, Source, old_log, require_level};
 
 const SEEDS_FORMAT: u8 = 3;
 const SMALL_FILE_BYTES_MAX: usize = 2 * MIB;
-/// For the manifests and the write-ahead log of the new databases.
+/// For the small files of the new node.
 const SPARE_BYTES: u64 = 16 * MIB as u64;
 
 /// Why a migration has failed. The caller knows what to advise for a fault of the disk.
@@ -52,9 +54,11 @@ fn corrupt(error: impl ToString) -> Failure {
 /// Whether the directory must be migrated before it is opened. Fails if it is too old for that.
 pub fn is_due(data: &Path) -> Result<bool, Failure> {
     // `DataDir::open` reports the I/O error of an unreadable directory.
-    let Ok(Some(level)) = DataDir::unlocked(data).feature_level() else { return Ok(false) };
+    let data = DataDir::unlocked(data);
+    let Ok(level) = data.feature_level() else { return Ok(false) };
+    let Some(level) = level else { return Ok(old_log::is_in(&data.raft())) };
     require_level(Source::Directory, level)?;
-    Ok(level == OLD_LEVEL)
+    Ok(level < LAYOUT_LEVEL)
 }
 
 /// Migrates the directory at `path`, for which [`is_due`] holds.
@@ -63,16 +67,31 @@ pub fn migrate_directory(path: &Path, options: &Options, logger: &Logger) -> Res
     if !is_due(path)? {
         return Ok(());
     }
-    info!(logger, "migrating the data of ratoon 0.4.0; it is safe to interrupt this");
+    let has_old_state = data.feature_level()? == Some(OLD_LEVEL);
+    let release = if has_old_state { "0.4.0" } else { "0.5.0" };
+    if data.lost_log().exists() {
+        let message =
+            format!("ratoon {release} has not finished refilling the Raft log of this node");
+        let hint = format!(
+            "nothing was changed; run the node with {release} until it votes again, and then upgrade it"
+        );
+        return Err(Failure::new(Code::Incompatible, message).hint(hint).into());
+    }
+
+    info!(logger, "migrating the data of ratoon {}; it is safe to interrupt this", release);
 
     durable_file::remove_directory(&data.migrating())?;
-    if let Err(error) = build(&data, options, logger) {
+    if let Err(error) = build(&data, has_old_state, options, logger) {
         // Give the space back. The next attempt deletes whatever remains.
         let _removed = durable_file::remove_directory(&data.migrating());
         return Err(error);
     }
 
-    data.commit_migration(NEW_LEVEL)?;
+    data.commit_migration()?;
+    if !has_old_state {
+        info!(logger, "migrated the Raft log");
+        return Ok(());
+    }
     info!(
         logger,
         "migrated the data; uploads, imports and transfers that were running end or resume \
@@ -82,16 +101,42 @@ pub fn migrate_directory(path: &Path, options: &Options, logger: &Logger) -> Res
 }
 
 /// Builds the files of the migrated node.
-fn build(data: &DataDir, options: &Options, logger: &Logger) -> Result<(), Error> {
+fn build(
+    data: &DataDir,
+    has_old_state: bool,
+    options: &Options,
+    logger: &Logger,
+) -> Result<(), Error> {
     let databases = Shared::new(options, logger.clone());
     databases.stop_waiting();
 
+    let target = data.migrating().join(if has_old_state { "untranslated" } else { "raft" });
+    require_free(data, old_log::bytes(&data.raft()).unwrap_or(0))?;
+    let log = old_log::convert(&data.raft(), &target, &databases, options)?;
+    if has_old_state { build_state(data, &log, &databases, options, logger) } else { Ok(()) }
+}
+
+/// Builds the state of level 4, and a log that continues it.
+fn build_state(
+    data: &DataDir,
+    log: &RaftLog,
+    databases: &Shared,
+    options: &Options,
+    logger: &Logger,
+) -> Result<(), Error> {
     // Finish what a crash has interrupted, as 0.4.0 would.
-    let (log, _) = RaftLog::open(&data.raft(), &databases, options)?;
-    data.redo_install_at_boot(&log)?;
+    let mut generation = data.current_generation()?;
     let logged = log.start().index..=log.last_index();
-    if data.rebuilt_index()?.is_some_and(|index| logged.contains(&index)) {
+    if let Some(plan) = data.install_plan()?.filter(|plan| Some(plan.generation) != generation) {
+        log.reset_to(plan.start, plan.hard_state)?;
+        generation = Some(plan.generation);
+    } else if data.rebuilt_index()?.is_some_and(|index| logged.contains(&index)) {
         data.adopt_rebuilt()?;
+    }
+    if generation.is_none() && log.last_index() > 0 {
+        return Err(
+            corrupt("the Raft log has entries, but no generation of the state is live").into()
+        );
     }
 
     let new = DataDir::open(&data.migrating())?;
@@ -100,16 +145,16 @@ fn build(data: &DataDir, options: &Options, logger: &Logger) -> Result<(), Error
     // A node that was waiting for its first snapshot has no state.
     let mut start = log.start();
     let mut tail = Vec::new();
-    if let Some(generation) = data.current_generation()? {
+    if let Some(generation) = generation {
         let from = data.generation(generation);
         let to = new.generation(generation);
-        let old = StateDb::open_at_least(&from, start.index, &databases, options)?;
-        require_space(data, &*old.view(), &log)?;
+        let old = StateDb::open_at_least(&from, start.index, databases, options)?;
+        require_space(data, &*old.view(), log)?;
         old.checkpoint(&to)?;
         old.discard();
 
-        let db = StateDb::open(&to, &databases, options)?;
-        let replayed = replay(&db, &log, new.load_seeds()?.0.is_empty(), logger);
+        let db = StateDb::open(&to, databases, options)?;
+        let replayed = replay(&db, log, new.load_seeds()?.0.is_empty(), logger);
         db.discard();
         (start, tail) = replayed?;
         new.set_first_generation(generation)?;
@@ -125,9 +170,13 @@ fn build(data: &DataDir, options: &Options, logger: &Logger) -> Result<(), Error
     // The new log keeps the vote, and every entry that the node may have acknowledged.
     let hard_state = log.hard_state();
     let hard_state = HardState { commit: hard_state.commit.max(start.index), ..hard_state };
-    let new_log = RaftLog::create(&new.raft(), &databases, options, start, start.hard_state())?;
+    let new_log = RaftLog::create(&new.raft(), databases, options, start, start.hard_state())?;
     new_log.write(&[LogWrite { entries: tail, hard_state: Some(hard_state) }])?;
-    Ok(new.inherit_torn_tail(data)?)
+    let untranslated = data.migrating().join("untranslated");
+    if untranslated.join(TORN_FILE).exists() {
+        old_log::keep_torn_write(&untranslated, &new.raft())?;
+    }
+    Ok(())
 }
 
 /// Fails unless the disk can hold the rows that are written again, and those of the log.
@@ -142,7 +191,11 @@ fn require_space(data: &DataDir, old: &dyn View, log: &RaftLog) -> Result<(), Er
     }
 
     // A compaction holds both its input and its output.
-    let needed = 2 * rewritten + SPARE_BYTES;
+    require_free(data, 2 * rewritten)
+}
+
+fn require_free(data: &DataDir, bytes: u64) -> Result<(), Error> {
+    let needed = bytes + SPARE_BYTES;
     let free = data.free_bytes()?;
     if needed <= free {
         return Ok(());

@@ -1,5 +1,6 @@
-//! Converts what ratoon 0.4.0 has stored, at feature level 3, to level 4. No other crate knows the old
-//! formats. docs/decisions/0057-migration.md explains the design.
+//! Converts what earlier releases have stored: the state of 0.4.0 from feature level 3 to level 4, and
+//! the Raft log of 0.4.0 and 0.5.0 to segment files. No other crate knows the old formats.
+//! docs/decisions/0057-migration.md explains the design.
 //!
 //! | file | converts |
 //! |---|---|
@@ -7,12 +8,14 @@
 //! | `derived.rs` | the rows that level 4 derives from others |
 //! | `records.rs` | the versions of records that levels 1 and 2 have written |
 //! | `commands.rs` | the commands in a Raft log or a backup |
+//! | `old_log.rs` | the files of a Raft log |
 //! | `directory.rs` | the files of a node |
 
 mod commands;
 mod derived;
 mod directory;
 mod messages;
+mod old_log;
 mod records;
 mod rows;
 

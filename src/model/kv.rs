@@ -2,13 +2,13 @@
 //!
 //! RocksDB implements it in production, an in-memory fake in simulations.
 
-use crate::types::{Code, Failure};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::types::{RegisteredClient, UnixTime};
+use crate::empty_ranges::EmptyRanges;
+use crate::types::{Code, Failure, RegisteredClient, UnixTime};
 
 /// A column family of the state database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -99,6 +99,12 @@ pub trait View: Send + Sync {
         None
     }
 
+    /// What scans have learnt about this state. It differs between replicas, so the views of the
+    /// applier have none.
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        None
+    }
+
     /// The space that the rows from `start` to before `end` take. A store with files estimates it
     /// from their indexes, without what is not flushed; so the result differs between replicas.
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
@@ -125,6 +131,45 @@ pub trait Cursor: Send {
     fn entry(&self) -> Option<(&[u8], &[u8])>;
     /// Distinguishes the end of the rows from an error; call it whenever `entry` is None.
     fn status(&self) -> Result<(), KvError>;
+
+    /// Like `entry`, but it need not read the value of a record. So it may succeed where `entry`
+    /// fails.
+    fn head(&self) -> Option<RowHead<'_>> {
+        self.entry().map(|(key, value)| RowHead::whole(key, value))
+    }
+
+    fn key(&self) -> Option<&[u8]> {
+        self.head().map(|head| head.key)
+    }
+
+    /// The whole row whose head the cursor has.
+    fn require_entry(&self) -> Result<(&[u8], &[u8]), KvError> {
+        if let Some(entry) = self.entry() {
+            return Ok(entry);
+        }
+        self.status()?;
+        Err(KvError {
+            attempted: "reading the state".to_owned(),
+            cause: "a cursor lost its row".to_owned(),
+            fault: StoreFault::Corrupt,
+        })
+    }
+}
+
+/// The beginning of a row; see `codec/versions.rs`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RowHead<'a> {
+    pub key: &'a [u8],
+    /// The whole row, or all of it but the value of a record.
+    pub bytes: &'a [u8],
+    /// The length of the whole row, which is the same on all replicas.
+    pub row_bytes: usize,
+}
+
+impl<'a> RowHead<'a> {
+    pub fn whole(key: &'a [u8], bytes: &'a [u8]) -> Self {
+        RowHead { key, bytes, row_bytes: bytes.len() }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

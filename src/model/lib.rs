@@ -3,6 +3,7 @@
 
 mod clock;
 pub mod codec;
+pub mod empty_ranges;
 pub mod hasher;
 pub mod kv;
 pub mod limits;

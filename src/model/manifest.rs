@@ -58,14 +58,14 @@ pub fn decode_reference(bytes: &[u8]) -> Result<SnapshotReference, ManifestError
     Ok(reference)
 }
 
-/// Whether a file never changes, which holds only for SST files. RocksDB appends to its other
+/// Whether a file never changes, which holds only for table and blob files. RocksDB appends to its other
 /// files, so those must never be hard-linked.
 pub fn is_immutable(name: &str) -> bool {
-    name.ends_with(".sst")
+    name.ends_with(".sst") || name.ends_with(".blob")
 }
 
-/// Whether `name` is a file of a RocksDB checkpoint: `CURRENT`, `MANIFEST-n`, `OPTIONS-n` or
-/// `n.sst`, n of at least six digits. Such names contain no separator and no leading dot, so they
+/// Whether `name` is a file of a RocksDB checkpoint: `CURRENT`, `MANIFEST-n`, `OPTIONS-n`,
+/// `n.sst` or `n.blob`, n of at least six digits. Such names contain no separator and no leading dot, so they
 /// never lead out of the directory.
 pub fn is_part_name(name: &str) -> bool {
     let number = |digits: &str| digits.len() >= 6 && digits.bytes().all(|b| b.is_ascii_digit());
@@ -73,7 +73,8 @@ pub fn is_part_name(name: &str) -> bool {
         && (name == "CURRENT"
             || name.strip_prefix("MANIFEST-").is_some_and(number)
             || name.strip_prefix("OPTIONS-").is_some_and(number)
-            || name.strip_suffix(".sst").is_some_and(number))
+            || name.strip_suffix(".sst").is_some_and(number)
+            || name.strip_suffix(".blob").is_some_and(number))
 }
 
 #[cfg(test)]

@@ -66,7 +66,9 @@ impl MemoryPlan {
         MemoryPlan {
             bytes_max,
             memtable_bytes: memtable_share.clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
-            block_cache_bytes: total / 16 + total.saturating_sub(FULL_BYTES) / 2,
+            block_cache_bytes: total / 16
+                + memtable_share.min(MEMTABLE_BYTES_MAX) / 2
+                + total.saturating_sub(FULL_BYTES) / 2,
             entry_cache_bytes: buffer(ENTRY_CACHE_BYTES_MAX),
             request_bytes: buffer(API_REQUEST_BYTES_MAX).max(REQUEST_BYTES_MIN),
             answer_bytes: buffer(API_ANSWER_BYTES_MAX),
@@ -117,7 +119,7 @@ mod tests {
     fn the_plan_leaves_a_quarter_to_raft_and_the_program() {
         for mebibytes in [512, 700, 1_024, 4_096, 1 << 20] {
             let plan = plan(mebibytes);
-            let planned = plan.memtable_bytes * 3 / 2
+            let planned = plan.memtable_bytes
                 + plan.block_cache_bytes
                 + plan.request_bytes
                 + plan.answer_bytes

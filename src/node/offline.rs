@@ -51,7 +51,7 @@ pub fn make_first(
     db.flush()?;
     db.close()?;
     fault::point(Point::GenesisFlushed);
-    data.set_feature_level(state.feature_level())?;
+    data.raise_feature_level(state.feature_level())?;
     data.set_first_generation(generation)?;
     let databases = ratoon_storage::Shared::new(options, Logger::root(slog::Discard, slog::o!()));
     databases.stop_waiting();

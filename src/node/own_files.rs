@@ -50,7 +50,7 @@ fn check_log(shared: &Shared) -> Result<Option<LostFile>, StorageError> {
     let log = &shared.storage.log;
     match log.find_lost_file()? {
         Some(problem) => Ok(Some(LostFile::OfLog(problem))),
-        None => Ok(log.restore_recent_files()?.map(LostFile::Rewritten)),
+        None => Ok(log.restore_witness()?.map(LostFile::Rewritten)),
     }
 }
 

@@ -28,6 +28,8 @@ pub(super) struct Salvage {
     remains: Mutex<Option<StateDb>>,
     /// The numbers of the corrupt files, and the state opened without them.
     partial: Mutex<(BTreeSet<u64>, Option<StateDb>)>,
+    /// The links to the files of that state, which opens its value files only on demand.
+    links: Mutex<Option<tempfile::TempDir>>,
 }
 
 impl Salvage {
@@ -36,6 +38,7 @@ impl Salvage {
     pub fn close(&self) {
         *self.remains.lock() = None;
         *self.partial.lock() = Default::default();
+        *self.links.lock() = None;
     }
 }
 
@@ -60,7 +63,7 @@ impl Handle {
 /// Reads the Raft log, and describes any corruption in it. A running node rarely reads its log, but
 /// could not start again with a corrupt log.
 fn log_corruption(log: &RaftLog) -> Option<String> {
-    if let Err(error) = log.verify_wal()
+    if let Err(error) = log.verify_recent()
         && error.is_corruption()
     {
         return Some(error.to_string());
@@ -160,6 +163,7 @@ impl Disk for Handle {
             *partial = salvaged.inspect_err(|error| {
                 slog::warn!(shared.logger, "the repair fetches all rows that the corruption hides"; "error" => %error);
             }).ok();
+            *shared.salvage.links.lock() = Some(scratch);
         }
         partial.as_ref().map(StateDb::view_for_sweep)
     }

@@ -381,8 +381,8 @@ fn build_in(
     };
 
     let options = build_options(shared, &facts, generation);
-    let manifest =
-        build_manifest(directory, options, snapshots.store.digests()).map_err(|e| text(&e))?;
+    let manifest = build_manifest(directory, options, snapshots.store.digests())
+        .map_err(|e| text(&ratoon_storage::checkpoint::diagnose(e, db)))?;
     fault::point(Point::SnapshotDescribed);
 
     let meta = snapshots

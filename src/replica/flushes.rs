@@ -57,6 +57,7 @@ pub fn flush_deletions<S: StateStorage>(live: &Live<S>) -> Result<Option<Input>,
         let _compacted = db.compact_deletions();
         None
     };
+    let _collected = db.collect_values();
     *live.durable_at_last_check.lock() = durable_index(&db);
     Ok(flushed)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use ratoon_model::kv::{Batch, Cursor, Family, KvError, View};
+use ratoon_model::kv::{Batch, Cursor, Family, KvError, RowHead, View};
 use ratoon_model::limits::MIB;
 
 /// The size at which the cache is full. A full cache is cleared.
@@ -154,6 +154,10 @@ impl Cursor for LookupCursor<'_, '_> {
 
     fn status(&self) -> Result<(), KvError> {
         self.inner().status()
+    }
+
+    fn head(&self) -> Option<RowHead<'_>> {
+        self.inner().head()
     }
 }
 

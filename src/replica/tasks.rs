@@ -17,7 +17,7 @@ pub enum Task {
     },
     /// Flushes deletions that would stay in memory, because the disk space of deleted rows is freed
     /// only after a flush and a compaction. If there are no such deletions, garbage collection is
-    /// idle, and the task compacts the flushed deletions instead.
+    /// idle, and the task compacts the flushed deletions instead. Then it frees the space of large values.
     FlushDeletions,
     ReadEntries {
         ticket: u64,

@@ -9,6 +9,8 @@ use ratoon_snapshot_io::store::{
 };
 use ratoon_snapshot_proto::manifest::{Manifest, Part};
 
+use crate::StateDb;
+
 /// Describes every file that contains state. Fails if the checkpoint has a file of an unknown kind.
 pub fn build_manifest(
     directory: &Path,
@@ -20,12 +22,12 @@ pub fn build_manifest(
     if let Some(name) = others.into_iter().find(|name| !is_skipped(directory, name)) {
         return Err(StoreError::Unexpected(name));
     }
-    let manifest = store::build_manifest(directory, names, options, cache).map_err(with_advice)?;
+    let manifest = store::build_manifest(directory, names, options, cache)?;
     check(&manifest)?;
     Ok(manifest)
 }
 
-/// The file of a live state that may be equal to a part. Only table files qualify, because RocksDB
+/// The file of a live state that may be equal to a part. Only table and value files qualify, because RocksDB
 /// appends to its other files.
 pub fn live_file(state: &Path, part: &Part) -> Option<PartSource> {
     is_immutable(&part.name).then(|| PartSource::File(state.join(&part.name)))
@@ -38,9 +40,11 @@ fn is_skipped(directory: &Path, name: &str) -> bool {
     matches!(name, "LOCK" | "IDENTITY" | "LOG") || (name.ends_with(".log") && is_empty())
 }
 
-fn with_advice(error: StoreError) -> StoreError {
+/// Explains an error of `build_manifest` for a checkpoint of `state`, and starts its remedy.
+pub fn diagnose(error: StoreError, state: &StateDb) -> StoreError {
     match error {
         StoreError::SharedFileCorrupt(name) => {
+            state.suspect_value_file(&name);
             let advice =
                 "it is corrupt, and the live state shares it: run `ratoon cluster scrub --now`";
             StoreError::io(format!("reading part {name}"), io::Error::other(advice))

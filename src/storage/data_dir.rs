@@ -54,10 +54,10 @@ use ratoon_model::proto::internal::v1::corruption::Cause;
 use ratoon_model::proto::internal::v1::{Corruption, EventLog, LineageRecord};
 use ratoon_model::proto::v1::ClusterEvent;
 use ratoon_model::storage::{Generations, StorageError};
-use ratoon_model::types::{FeatureLevel, Index, Node, NodeId, Register, Release};
+use ratoon_model::types::{FeatureLevel, FeatureLevels, Index, Node, NodeId, Register, Release};
 use rustix::fs::{FlockOperation, StatVfs, flock, statvfs};
 
-use super::{durable_file, lineage_file, wal_check};
+use super::{TORN_FILE, durable_file, lineage_file};
 
 /// A data directory, exclusively locked unless it is only read.
 #[derive(Debug)]
@@ -109,6 +109,9 @@ const CURRENT_BYTES_MAX: usize = 64;
 /// file, so its format never changes.
 const LEVEL_PLACE: &[u8] = b"feature level";
 const LEVEL_VERSION: u8 = 1;
+/// The lowest level of a directory with these files, whatever the level of its cluster. Releases
+/// without it would take the Raft log for lost.
+pub const LAYOUT_LEVEL: FeatureLevel = 5;
 const LEVEL_BYTES_MAX: usize = 64;
 
 const LOST_BYTES_MAX: usize = 64 * 1024;
@@ -197,7 +200,10 @@ impl DataDir {
     /// Fails if this release lacks the feature level of the directory.
     pub fn require_supported(&self) -> Result<(), StorageError> {
         let Some(level) = self.feature_level()? else { return Ok(()) };
-        Release::THIS.require(self.path.display(), level).map_err(StorageError::Unsupported)
+        let levels = FeatureLevels { lowest: LAYOUT_LEVEL, ..Release::THIS.levels };
+        Release { levels, ..Release::THIS }
+            .require(self.path.display(), level)
+            .map_err(StorageError::Unsupported)
     }
 
     /// The data directory at `path`, for reading only: a node may run in it.
@@ -321,8 +327,7 @@ impl DataDir {
         self.path.join("raft.lost")
     }
 
-    /// Lets the next `open` use a complete copy of the log. The copy cannot take the log's name
-    /// immediately, because RocksDB still writes a manifest there when it closes the old log.
+    /// Lets the next `open` use a complete copy of the log.
     pub(super) fn replace_log(&self, copy: &Path) -> Result<(), StorageError> {
         durable_file::rename(copy, &self.path.join(NEW_LOG))?;
         if self.raft().exists() {
@@ -632,6 +637,11 @@ impl Generations for DataDir {
         durable_file::replace(&self.level(), &bytes, Point::LevelStaged)
     }
 
+    fn raise_feature_level(&self, level: FeatureLevel) -> Result<(), StorageError> {
+        let level = level.max(LAYOUT_LEVEL);
+        if self.feature_level()? < Some(level) { self.set_feature_level(level) } else { Ok(()) }
+    }
+
     fn install_plan(&self) -> Result<Option<InstallPlan>, StorageError> {
         let path = self.plan();
         let Some(bytes) = durable_file::read(&path, INSTALL_PLAN_BYTES_MAX)? else {
@@ -698,11 +708,11 @@ impl Generations for DataDir {
     }
 
     fn has_torn_tail(&self) -> bool {
-        self.raft().join(wal_check::TORN_FILE).exists()
+        self.raft().join(TORN_FILE).exists()
     }
 
     fn forget_torn_tail(&self) -> Result<(), StorageError> {
-        durable_file::remove(&self.raft().join(wal_check::TORN_FILE))
+        durable_file::remove(&self.raft().join(TORN_FILE))
     }
 
     fn lineage(&self) -> Result<LineageRecord, StorageError> {

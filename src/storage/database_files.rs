@@ -4,13 +4,16 @@
 //! RocksDB keeps its files open, and never looks at their names again. It keeps writing into a
 //! deleted file. The checks here read only sizes and a few bytes; scrubs verify the content.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Seek};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ratoon_model::storage::StorageError;
 use rocksdb::DB;
+
+use super::value_files;
 
 /// This many bytes identify the end of a file.
 const TAIL_BYTES: u64 = 64;
@@ -20,15 +23,14 @@ const CHECKS: usize = 5;
 
 /// A kind of file with a number in its name.
 #[derive(Clone, Copy)]
-pub enum Numbered {
-    Wal,
+enum Numbered {
     Manifest,
     Options,
 }
 
 impl Numbered {
     /// Lists the files of this kind, oldest first.
-    pub fn list(self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+    fn list(self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
@@ -41,7 +43,6 @@ impl Numbered {
     fn number(self, path: &Path) -> Option<u64> {
         let name = path.file_name()?.to_str()?;
         let digits = match self {
-            Numbered::Wal => name.strip_suffix(".log"),
             Numbered::Manifest => name.strip_prefix("MANIFEST-"),
             Numbered::Options => name.strip_prefix("OPTIONS-"),
         };
@@ -56,7 +57,7 @@ impl Numbered {
 /// Follows the newest file of a kind. That file may only grow, or give way to a file with a higher
 /// number.
 #[derive(Default)]
-pub struct GrowingFile {
+struct GrowingFile {
     number: Option<u64>,
     inode: u64,
     tail_offset: u64,
@@ -78,20 +79,15 @@ impl GrowingFile {
         *self = GrowingFile { number, inode: found.ino(), tail_offset, tail };
         Ok(())
     }
-
-    /// Says what is wrong with the write-ahead log; `None` if nothing is.
-    pub fn find_lost_wal(&mut self, directory: &Path) -> Result<Option<String>, StorageError> {
-        find_lost("the write-ahead log", directory, || {
-            self.follow(Numbered::Wal, &Numbered::Wal.newest(directory)?)
-        })
-    }
 }
 
-/// Follows all files that a database needs, except for its write-ahead log.
+/// Follows all files that a database needs.
 #[derive(Default)]
 pub struct DatabaseFiles {
     manifest: GrowingFile,
     options: GrowingFile,
+    /// RocksDB opens a value file only when it reads from it. These keep the content of a deleted one.
+    value_files: BTreeMap<String, File>,
 }
 
 impl DatabaseFiles {
@@ -113,7 +109,43 @@ impl DatabaseFiles {
             }
             Ok(())
         })?;
-        Ok(manifest.or(table).or(options))
+
+        let mut is_restored = false;
+        let values = find_lost("a value file", directory, || {
+            let live = value_files::list(database).map_err(io::Error::other)?;
+            self.value_files.retain(|name, _| live.iter().any(|file| file.name == *name));
+            for file in live {
+                // A compaction may have deleted the file since it was listed.
+                let is_live = || value_files::list(database).is_ok_and(|live| live.contains(&file));
+                require(directory.join(&file.name).exists() || is_live())?;
+                is_restored |= self.hold(directory, &file.name)?;
+                require(fs::metadata(directory.join(&file.name))?.len() == file.bytes)?;
+            }
+            Ok(())
+        })?;
+        let restored =
+            is_restored.then(|| format!("a value file in {} was deleted", directory.display()));
+        Ok(manifest.or(table).or(options).or(values).or(restored))
+    }
+
+    /// Keeps a value file open, and writes it again if it was deleted. Returns whether it was.
+    fn hold(&mut self, directory: &Path, name: &str) -> io::Result<bool> {
+        let path = directory.join(name);
+        let Some(open) = self.value_files.get_mut(name) else {
+            self.value_files.insert(name.to_owned(), File::open(path)?);
+            return Ok(false);
+        };
+        if path.exists() {
+            return Ok(false);
+        }
+
+        fs::create_dir_all(directory)?;
+        let mut copy = tempfile::NamedTempFile::new_in(directory)?;
+        open.rewind()?;
+        io::copy(open, copy.as_file_mut())?;
+        copy.as_file().sync_all()?;
+        *open = copy.persist(path)?;
+        Ok(true)
     }
 }
 

@@ -2,17 +2,15 @@
 //!
 //! | `LEVEL` | `migrating/` is | an open |
 //! |---|---|---|
-//! | is below those of this release | unfinished | is refused, and the next migration begins anew |
-//! | is one of them | complete | moves its files into their places |
+//! | is below `LAYOUT_LEVEL` | unfinished | is refused, and the next migration begins anew |
+//! | is at least that | complete | moves its files into their places |
 
-use std::fs;
 use std::path::PathBuf;
 
 use ratoon_api::fault::{self, Point};
 use ratoon_model::storage::{Generations, StorageError};
-use ratoon_model::types::FeatureLevel;
 
-use super::{DataDir, durable_file, wal_check};
+use super::{DataDir, LAYOUT_LEVEL, durable_file};
 
 const DIRECTORIES: [&str; 4] = ["raft", "state", "snapshots", "incoming"];
 const FILES: [&str; 2] = ["raft.witness", "SEEDS"];
@@ -24,15 +22,19 @@ impl DataDir {
     }
 
     /// Makes the complete files in `migrating` those of the node.
-    pub fn commit_migration(&self, level: FeatureLevel) -> Result<(), StorageError> {
+    pub fn commit_migration(&self) -> Result<(), StorageError> {
         durable_file::sync_directory(&self.migrating())?;
-        self.set_feature_level(level)?;
+        self.set_feature_level(LAYOUT_LEVEL)?;
         self.adopt_migrated()
     }
 
     /// Completes a committed migration. Each step can be repeated.
     pub(super) fn adopt_migrated(&self) -> Result<(), StorageError> {
+        // Without a readable level, nothing says that the migration was committed.
         let new = self.migrating();
+        if !new.exists() || self.feature_level()?.is_none() {
+            return Ok(());
+        }
         for name in DIRECTORIES.iter().chain(&FILES).filter(|name| new.join(name).exists()) {
             if DIRECTORIES.contains(name) {
                 durable_file::remove_directory(&self.path().join(name))?;
@@ -42,16 +44,6 @@ impl DataDir {
             fault::point(Point::RecoveryFileMoved);
         }
         durable_file::remove_directory(&new)
-    }
-
-    /// Keeps what the log of `old` has dropped after a crash, as the log of this directory would.
-    pub fn inherit_torn_tail(&self, old: &DataDir) -> Result<(), StorageError> {
-        if !old.has_torn_tail() {
-            return Ok(());
-        }
-        let [from, to] = [old, self].map(|data| data.raft().join(wal_check::TORN_FILE));
-        fs::copy(&from, &to).map_err(StorageError::io_at("copying", &from))?;
-        durable_file::sync_parent(&to)
     }
 
     /// Notes that the live state comes from a migration, and may differ from those of other nodes.

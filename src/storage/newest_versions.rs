@@ -2,6 +2,7 @@
 //!
 //! Every get and every write first looks for the newest version of its key. In RocksDB that is a seek
 //! through the memtables and several files, which costs more than all the rest of applying a put.
+//! The cache has the rows as RocksDB has them, so without their large values.
 //!
 //! The cache never changes what a view returns. Each entry has the sequence number of RocksDB from
 //! which it is valid, and older views ignore it. A batch updates the entries *before* RocksDB gets
@@ -11,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use ratoon_model::kv::{Cursor, FamilyWrites, KvError, VERSION_BYTES};
+use ratoon_model::kv::{Cursor, KvError, VERSION_BYTES};
 use ratoon_model::limits::KIB;
 
 /// The size of the largest row that is cached. A larger row would evict many small rows, and its
@@ -58,17 +59,22 @@ impl NewestVersions {
     /// Updates the cache with a batch. Call it before the store gets a batch with these writes to
     /// `Family::Records`. `sequence` is the store's number before that batch. If the write fails,
     /// call `clear`.
-    pub fn note_batch(&self, sequence: u64, writes: &FamilyWrites) {
+    pub fn note_batch<'b>(
+        &self,
+        sequence: u64,
+        deletions: impl Iterator<Item = &'b Vec<u8>>,
+        puts: impl Iterator<Item = (&'b [u8], &'b [u8])>,
+    ) {
         let mut entries = self.0.lock();
         entries.current = sequence + 1;
         // Only the first deletion of a record can delete its newest version.
         let mut previous = None;
-        for key in writes.deletions.keys() {
+        for key in deletions {
             if std::mem::replace(&mut previous, record_of(key)) != record_of(key) {
                 entries.note_deletion(key);
             }
         }
-        writes.puts.iter().for_each(|(key, value)| entries.note_put(key, value));
+        puts.for_each(|(key, value)| entries.note_put(key, value));
     }
 
     pub fn clear(&self) {
@@ -314,7 +320,9 @@ mod tests {
                 Some(value) => batch.put(Family::Records, key, value),
                 None => batch.delete(Family::Records, key),
             };
-            self.cache.note_batch(self.sequence, batch.family(Family::Records));
+            let writes = batch.family(Family::Records);
+            let puts = writes.puts.iter().map(|(key, value)| (&key[..], &value[..]));
+            self.cache.note_batch(self.sequence, writes.deletions.keys(), puts);
             meanwhile(self);
             self.state.write(&batch).unwrap();
             self.sequence += 1;

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use ratoon_model::kv::{Family, VERSION_BYTES};
-use ratoon_model::limits::{DISK_RETRY_PAUSE, KIB, MIB, RAFT_MEMTABLE_BYTES_MAX};
+use ratoon_model::limits::{DISK_RETRY_PAUSE, KIB, MIB};
 use ratoon_model::storage::StorageError;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, LogLevel, SliceTransform, WriteBufferManager,
+    DEFAULT_COLUMN_FAMILY_NAME, LogLevel, SliceTransform, WriteBufferManager,
 };
 use slog::{Logger, error, info, warn};
 
@@ -25,8 +25,8 @@ pub struct Options {
     /// Bytes of the two caches together: the block cache, which all databases share, and the cache
     /// of the newest versions of records.
     pub block_cache_bytes: usize,
-    /// Bytes of Raft log entries in memory before they are flushed, 1 to 256 MiB.
-    pub raft_memtable_bytes: usize,
+    /// The size from which the Raft log begins a new segment. A check holds one segment in memory.
+    pub log_segment_bytes: usize,
     /// Concurrent flushes and compactions of all databases in the process.
     pub background_jobs: i32,
 }
@@ -44,7 +44,7 @@ impl Default for Options {
         Options {
             memtable_bytes: 128 * MIB,
             block_cache_bytes: 256 * MIB,
-            raft_memtable_bytes: 64 * MIB,
+            log_segment_bytes: 16 * MIB,
             background_jobs: processors().clamp(2, BACKGROUND_JOBS_MAX),
         }
     }
@@ -61,7 +61,7 @@ impl Options {
         Options {
             memtable_bytes: 8 * MIB,
             block_cache_bytes: 8 * MIB,
-            raft_memtable_bytes: 4 * MIB,
+            log_segment_bytes: MIB,
             background_jobs: 1,
         }
     }
@@ -207,7 +207,7 @@ pub(super) fn state_database(
     Ok(database)
 }
 
-/// One descriptor per family, plus RocksDB's mandatory default family, which stays empty.
+/// One descriptor per family, plus that of the large values.
 pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFamilyDescriptor> {
     let mut descriptors: Vec<_> = Family::ALL
         .iter()
@@ -224,12 +224,24 @@ pub(super) fn state_families(options: &Options, shared: &Shared) -> Vec<ColumnFa
             ColumnFamilyDescriptor::new(family.name(), settings)
         })
         .collect();
-    descriptors.push(ColumnFamilyDescriptor::new(
-        DEFAULT_COLUMN_FAMILY_NAME,
-        state_family(options, shared, Filter::None),
-    ));
+
+    // RocksDB collects the garbage in the blob files only when `value_files.rs` says so.
+    let mut values = state_family(options, shared, Filter::Keys);
+    values.set_enable_blob_files(true);
+    values.set_blob_file_size(VALUE_FILE_BYTES);
+    values.set_blob_cache(&shared.inner.block_cache);
+    // Its table files have only keys and offsets, which scans read without the cache, and which
+    // every collection of garbage rewrites.
+    values.set_compression_per_level(&[DBCompressionType::None; LAST_LEVEL as usize + 1]);
+    values.set_bottommost_compression_type(DBCompressionType::None);
+    values.set_level_zero_file_num_compaction_trigger(8);
+    descriptors.push(ColumnFamilyDescriptor::new(VALUES_FAMILY, values));
     descriptors
 }
+
+/// The column family of the large values; see `values.rs`. Every database has RocksDB's default one.
+pub(super) const VALUES_FAMILY: &str = DEFAULT_COLUMN_FAMILY_NAME;
+const VALUE_FILE_BYTES: u64 = 64 * MIB as u64;
 
 /// What the bloom filters of table files contain. Every flush and compaction builds them anew.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -272,9 +284,12 @@ fn deletions_window(family: Family) -> usize {
     }
 }
 
+/// The size of a memtable's bloom filter, as a share of the memtable: ten bits for a row of 128 bytes.
+const MEMTABLE_FILTER_SHARE: f64 = 0.01;
+
 /// The zstd compression level. Garbage collection rewrites the last LSM level again and again, so
 /// with zstd's default level, 3, compression took a fifth of a busy node's CPU time.
-const ZSTD_LEVEL: i32 = 1;
+pub(super) const ZSTD_LEVEL: i32 = 1;
 const ZSTD_DEFAULT_WINDOW_BITS: i32 = -14;
 /// The last LSM level. RocksDB has seven levels by default.
 pub(super) const LAST_LEVEL: i32 = 6;
@@ -304,6 +319,11 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
     // family may use most of the budget.
     family.set_write_buffer_size(options.memtable_bytes.max(MIB));
     family.set_max_write_buffer_number(4);
+    if filter != Filter::None {
+        // Most keys that are looked up are not in the memtable.
+        family.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
+        family.set_memtable_whole_key_filtering(filter == Filter::Keys);
+    }
 
     family.set_block_based_table_factory(&tables(shared, filter));
     family.set_target_file_size_base(64 * MIB as u64);
@@ -334,35 +354,11 @@ fn state_family(options: &Options, shared: &Shared, filter: Filter) -> rocksdb::
     family
 }
 
-/// Options of the Raft log's database.
-///
-/// The log has one column family: a second family would flush independently and keep WAL files
-/// alive. WAL recycling is off because it is incompatible with the recovery mode: old bytes after
-/// the end of a recycled file look like corruption.
-pub(super) fn raft_database(
-    options: &Options,
-    shared: &Shared,
-    create: bool,
-) -> Result<rocksdb::Options, StorageError> {
-    let mut database = common(options, create)?;
-    database.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    database.set_recycle_log_file_num(0);
-    // This size also limits the WAL that RocksDB replays at boot, because it deletes a WAL file
-    // once the memtable with its entries is flushed.
-    database.set_write_buffer_size(options.raft_memtable_bytes.clamp(MIB, RAFT_MEMTABLE_BYTES_MAX));
-    database.set_max_write_buffer_number(4);
-    database.set_block_based_table_factory(&tables(shared, Filter::None));
-    database.set_target_file_size_base(64 * MIB as u64);
-    database.set_level_compaction_dynamic_level_bytes(true);
-    database.set_compression_type(DBCompressionType::None);
-    Ok(database)
-}
-
 fn common(options: &Options, create: bool) -> Result<rocksdb::Options, StorageError> {
-    // Dropping a database without `close` writes nothing, like a crash. The bindings have no method
-    // for this option.
+    // Dropping a database without `close` writes nothing, like a crash. And no space is allocated
+    // ahead, because btrfs never frees the unused part. The bindings have no methods for these options.
     let mut database = rocksdb::Options::default()
-        .get_options_from_string("avoid_flush_during_shutdown=true")
+        .get_options_from_string("avoid_flush_during_shutdown=true;allow_fallocate=false")
         .map_err(|error| rocksdb_error("setting RocksDB's options", error))?;
     database.create_if_missing(create);
     database.create_missing_column_families(create);

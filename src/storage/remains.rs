@@ -98,6 +98,8 @@ fn open_state(
     DB::repair(&settings, directory)
         .map_err(|error| rocksdb_error("rebuilding the state", error))?;
     durable_file::remove_directory(&directory.join("lost"))?;
+    crate::salvage::adopt_value_files(directory)
+        .map_err(StorageError::io_at("rebuilding the state in", directory))?;
     merge_tables(directory, shared, options)?;
     let reason = format!(
         "{corruption}; it was rebuilt from its readable table files, so rows may be missing or outdated"
@@ -115,7 +117,8 @@ fn merge_tables(directory: &Path, shared: &Shared, options: &Options) -> Result<
     let database = opened.map_err(|error| rocksdb_error("opening the rebuilt state", error))?;
     let mut fully = CompactOptions::default();
     fully.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-    for family in Family::ALL.iter().filter_map(|family| database.cf_handle(family.name())) {
+    let names = Family::ALL.map(Family::name).into_iter().chain([options::VALUES_FAMILY]);
+    for family in names.filter_map(|name| database.cf_handle(name)) {
         database.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &fully);
     }
     Ok(())

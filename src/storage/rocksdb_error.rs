@@ -8,7 +8,8 @@ pub fn rocksdb_error(attempted: impl Into<String>, error: rocksdb::Error) -> Sto
     let attempted = attempted.into();
     let kind = error.kind();
     let cause = error.into_string();
-    let is_of_database = [".sst", "/MANIFEST-", "/OPTIONS-"].iter().any(|it| cause.contains(it));
+    let is_of_database =
+        [".sst", ".blob", "/MANIFEST-", "/OPTIONS-"].iter().any(|it| cause.contains(it));
     let lacks_file =
         is_of_database && cause.contains("No such file") && !cause.contains("for appending");
     // Only a truncated manifest lacks a column family.

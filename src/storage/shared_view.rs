@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use ratoon_model::empty_ranges::EmptyRanges;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 
 /// A view that has remembered this many rows clears them.
@@ -78,6 +79,10 @@ impl<V: View> View for Memoized<V> {
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.view.version_cursor()
+    }
+
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        self.view.empty_ranges()
     }
 
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {

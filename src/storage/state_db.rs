@@ -8,20 +8,24 @@
 //! error: RocksDB keeps the data in memory, rejects writes, and continues once there is space. Nor
 //! is a corrupt block: a repair needs all other rows.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ratoon_api::fault::{self, Point};
-use ratoon_model::codec::rows::{self, Applied};
+use ratoon_model::codec::rows::{self, Applied, COUNTERS_KEY};
+use ratoon_model::empty_ranges::EmptyRanges;
 use ratoon_model::kv::{Batch, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
 use ratoon_model::limits::MIB;
 use ratoon_model::log::LogStart;
+use ratoon_model::manifest::is_immutable;
 use ratoon_model::storage::{StateStorage, StorageError};
-use ratoon_model::types::Index;
+use ratoon_model::types::{Capability, Index};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     ColumnFamily, DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions, properties,
@@ -32,7 +36,8 @@ use super::newest_versions::NewestVersions;
 use super::rocksdb_error::{rocksdb_error, table_number};
 use super::shared_view::SharedView;
 use super::state_view::{LatestView, Purpose, SnapshotView};
-use super::{Options, Shared, durable_file, options};
+use super::values::{Detached, detach};
+use super::{Options, Shared, durable_file, options, value_files};
 
 /// The size of the largest family that `compact_deletions` compacts. It leaves larger families to
 /// RocksDB: the few files that RocksDB has not compacted yet are a small share of such a family.
@@ -40,6 +45,9 @@ const COMPACTED_FAMILY_BYTES_MAX: usize = 1024 * MIB;
 /// `compact_deletions` compacts only a family with at most this many entries for each deletion, so
 /// that its work is proportional to the deletions.
 const ENTRIES_PER_DELETION_MAX: u64 = 8;
+
+/// A scan remembers an empty range if passing it takes longer than looking it up and seeking.
+const EMPTY_RANGE_ROWS_MIN: usize = 32;
 
 /// A table file of the current state. Table files are immutable.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,6 +99,12 @@ pub(super) struct Inner {
     /// the same order as RocksDB.
     writing: Mutex<()>,
     files: Mutex<DatabaseFiles>,
+    pub(super) empty_ranges: EmptyRanges,
+    /// Whether large values are stored apart. That follows the level in the state itself, because
+    /// nodes of earlier releases may get its files.
+    detaches_values: AtomicBool,
+    /// A value file that must be rewritten, whatever its garbage.
+    suspect_value_file: Mutex<Option<String>>,
 }
 
 impl Inner {
@@ -100,6 +114,35 @@ impl Inner {
 
     pub(super) fn family(&self, family: Family) -> &ColumnFamily {
         self.database.cf_handle(family.name()).expect("every family is opened with the database")
+    }
+
+    /// All column families, including that of the values.
+    fn families(&self) -> impl Iterator<Item = (&'static str, &ColumnFamily)> {
+        let logical = Family::ALL.into_iter().map(|family| (family.name(), self.family(family)));
+        logical.chain([(options::VALUES_FAMILY, value_files::family(&self.database))])
+    }
+
+    fn note_level(&self, counters: &[u8]) {
+        let detaches = rows::feature_level_in(counters)
+            .is_some_and(|level| Capability::ValuesApart.is_in(level));
+        self.detaches_values.store(detaches, Ordering::Relaxed);
+    }
+
+    /// Completes a detached row with what the family of the values has under its key.
+    pub(super) fn attach(
+        &self,
+        detached: Detached<'_>,
+        stored: Option<&[u8]>,
+    ) -> Result<Bytes, KvError> {
+        stored.and_then(|stored| detached.attach(stored)).ok_or_else(|| {
+            self.record(
+                StorageError::corrupt(
+                    "reading a value",
+                    "it is missing, or belongs to another record",
+                )
+                .into(),
+            )
+        })
     }
 
     /// Returns the first error again, if there was one.
@@ -144,6 +187,23 @@ impl Inner {
             write().map_err(|error| rocksdb_error(attempted, error))
         });
         written.map_err(|error| self.check().err().unwrap_or_else(|| self.record(error.into())))
+    }
+}
+
+/// A row of the family `Records`, as RocksDB gets it.
+struct RecordPut<'a> {
+    key: &'a [u8],
+    row: Cow<'a, [u8]>,
+    /// What the family of the values gets.
+    value: Option<Cow<'a, [u8]>>,
+}
+
+impl<'a> RecordPut<'a> {
+    fn new(key: &'a [u8], row: &'a [u8], detaches: bool) -> Self {
+        match detaches.then(|| detach(row)).flatten() {
+            Some((head, value)) => RecordPut { key, row: head.into(), value: Some(value) },
+            None => RecordPut { key, row: row.into(), value: None },
+        }
     }
 }
 
@@ -237,7 +297,20 @@ impl StateDb {
             let mut rows = snapshot.raw_iterator_cf_opt(self.inner.family(family), options);
             rows.seek_to_first();
             while let Some((key, value)) = rows.item() {
-                take(family, key, value)?;
+                if let Some(detached) = Detached::parse(value).filter(|_| family == Family::Records)
+                {
+                    let stored =
+                        snapshot.get_pinned_cf(value_files::family(&self.inner.database), key);
+                    let stored =
+                        stored.map_err(|error| rocksdb_error("reading the state", error))?;
+                    take(
+                        family,
+                        key,
+                        &self.inner.attach(detached, stored.as_deref()).map_err(failed)?,
+                    )?;
+                } else {
+                    take(family, key, value)?;
+                }
                 rows.next();
             }
             rows.status().map_err(|error| rocksdb_error("reading the state", error))?;
@@ -274,7 +347,7 @@ impl StateDb {
     }
 
     fn of(database: DB, shared: &Shared, version_cache_bytes: usize) -> StateDb {
-        StateDb {
+        let state = StateDb {
             inner: Arc::new(Inner {
                 database,
                 shared: shared.clone(),
@@ -285,10 +358,21 @@ impl StateDb {
                 newest_versions: NewestVersions::new(version_cache_bytes),
                 writing: Mutex::default(),
                 files: Mutex::default(),
+                empty_ranges: EmptyRanges::new(EMPTY_RANGE_ROWS_MIN),
+                detaches_values: AtomicBool::new(false),
+                suspect_value_file: Mutex::default(),
             }),
             serving: Arc::default(),
             cached: Arc::default(),
+        };
+
+        // Whoever loads the state reports an unreadable row.
+        let inner = &state.inner;
+        if let Ok(Some(counters)) = inner.database.get_cf(inner.family(Family::Meta), COUNTERS_KEY)
+        {
+            inner.note_level(&counters);
         }
+        state
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -337,22 +421,67 @@ impl StateDb {
         Ok(StateDb::of(database, shared, options.version_cache_bytes()))
     }
 
-    fn writes_of(&self, batch: &Batch) -> WriteBatch {
+    /// `records` are the puts of the batch to that family, each split if it is large.
+    fn writes_of(&self, batch: &Batch, records: &[RecordPut<'_>]) -> WriteBatch {
         // Estimated overhead of a dozen bytes per operation, so that the buffer rarely grows.
         let capacity = batch.bytes() + 12 * batch.len() + 12;
         let mut writes = WriteBatch::with_capacity_bytes(capacity);
         for family in Family::ALL {
             let FamilyWrites { deletions, puts } = batch.family(family);
-            let family = self.inner.family(family);
+            let handle = self.inner.family(family);
             for (key, deletion) in deletions {
                 match deletion {
-                    Deletion::Any => writes.delete_cf(family, key),
-                    Deletion::Single => writes.single_delete_cf(family, key),
+                    Deletion::Any => writes.delete_cf(handle, key),
+                    Deletion::Single => writes.single_delete_cf(handle, key),
                 }
             }
-            puts.iter().for_each(|(key, value)| writes.put_cf(family, key, value));
+            if family == Family::Records {
+                records.iter().for_each(|put| writes.put_cf(handle, put.key, &put.row));
+            } else {
+                puts.iter().for_each(|(key, value)| writes.put_cf(handle, key, value));
+            }
+        }
+
+        // The bloom filters tell cheaply which of the deleted rows have no value apart.
+        let database = &self.inner.database;
+        let values = value_files::family(database);
+        let deletions = &batch.family(Family::Records).deletions;
+        if !deletions.is_empty() && self.has_values() {
+            let options = ReadOptions::default();
+            let may_have_value =
+                |key: &&Vec<u8>| database.key_may_exist_cf_opt(values, key, &options);
+            deletions.keys().filter(may_have_value).for_each(|key| writes.delete_cf(values, key));
+        }
+        for put in records {
+            put.value.iter().for_each(|value| writes.put_cf(values, put.key, value));
         }
         writes
+    }
+
+    /// Whether the family of the values may have any.
+    fn has_values(&self) -> bool {
+        // In this order, a flush cannot move values from behind one look to before the next.
+        let database = &self.inner.database;
+        let places = [
+            properties::NUM_ENTRIES_ACTIVE_MEM_TABLE,
+            properties::NUM_ENTRIES_IMM_MEM_TABLES,
+            properties::LIVE_SST_FILES_SIZE,
+        ];
+        let amount_in =
+            |place| database.property_int_value_cf(value_files::family(database), place);
+        places.into_iter().any(|place| amount_in(place) != Ok(Some(0)))
+    }
+
+    /// Lets `collect_values` replace a value file whose bytes have changed. Those may be garbage,
+    /// which no scrub reads.
+    pub fn suspect_value_file(&self, name: &str) {
+        *self.inner.suspect_value_file.lock() = Some(name.to_owned());
+    }
+
+    pub(super) fn value_files(&self) -> Result<Vec<value_files::ValueFile>, KvError> {
+        self.inner.check()?;
+        value_files::list(&self.inner.database)
+            .map_err(|error| self.inner.fail("listing the state's files", error))
     }
 
     /// Checks a failpoint; an injected error is handled like one of RocksDB's.
@@ -393,11 +522,11 @@ impl StateDb {
             .and_then(|checkpoint| checkpoint.create_checkpoint(directory))
             .map_err(|error| rocksdb_error(attempted(), error))?;
         pass(Point::SnapshotCheckpointMade)?;
-        // Table files were synced when they were written; the few others were just copied.
+        // Table and value files were synced when they were written; the few others were just copied.
         let entries = fs::read_dir(directory).map_err(StorageError::io_at("listing", directory))?;
         for entry in entries {
             let path = entry.map_err(StorageError::io_at("listing", directory))?.path();
-            if path.extension().is_none_or(|extension| extension != "sst") {
+            if !is_immutable(&path.to_string_lossy()) {
                 fs::File::open(&path)
                     .and_then(|file| file.sync_all())
                     .map_err(StorageError::io_at("syncing", &path))?;
@@ -501,10 +630,18 @@ impl StateStorage for StateDb {
         self.pass(Point::StateBatchBegun, attempted)?;
         let Inner { database, newest_versions, writing, .. } = &*self.inner;
         let _writing = writing.lock();
-        newest_versions
-            .note_batch(database.latest_sequence_number(), batch.family(Family::Records));
+        if let Some(counters) = batch.family(Family::Meta).puts.get(COUNTERS_KEY) {
+            self.inner.note_level(counters);
+        }
+        let detaches = self.inner.detaches_values.load(Ordering::Relaxed);
+        let FamilyWrites { deletions, puts } = batch.family(Family::Records);
+        let records =
+            Vec::from_iter(puts.iter().map(|(key, row)| RecordPut::new(key, row, detaches)));
+
+        let rows = records.iter().map(|put| (put.key, &*put.row));
+        newest_versions.note_batch(database.latest_sequence_number(), deletions.keys(), rows);
         self.inner
-            .write(attempted, || database.write_opt(self.writes_of(batch), &options))
+            .write(attempted, || database.write_opt(self.writes_of(batch, &records), &options))
             .inspect_err(|_| newest_versions.clear())?;
         self.serving.release();
         self.cached.release();
@@ -515,7 +652,7 @@ impl StateStorage for StateDb {
     /// Flushes all families atomically; everything written before the call is durable on return.
     fn flush(&self) -> Result<(), KvError> {
         self.inner.check()?;
-        let families: Vec<_> = Family::ALL.iter().map(|f| self.inner.family(*f)).collect();
+        let families: Vec<_> = self.inner.families().map(|(_, family)| family).collect();
         let families: Vec<_> = families.iter().collect();
         let mut options = FlushOptions::default();
         options.set_wait(true);
@@ -566,11 +703,11 @@ impl StateStorage for StateDb {
         let files = database
             .live_files()
             .map_err(|error| self.inner.fail("listing the state's files", error))?;
-        for family in Family::ALL {
+        for (name, family) in self.inner.families() {
             let mut bytes = 0;
             let mut entries = 0;
             let mut deletions = 0;
-            for file in files.iter().filter(|file| file.column_family_name == family.name()) {
+            for file in files.iter().filter(|file| file.column_family_name == name) {
                 bytes += file.size;
                 entries += file.num_entries;
                 // The last level keeps deletions only for open views, and RocksDB removes them by itself.
@@ -578,8 +715,23 @@ impl StateStorage for StateDb {
             }
             if bytes <= COMPACTED_FAMILY_BYTES_MAX && deletions * ENTRIES_PER_DELETION_MAX > entries
             {
-                database.compact_range_cf(self.inner.family(family), None::<&[u8]>, None::<&[u8]>);
+                database.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
             }
+        }
+        Ok(())
+    }
+
+    fn collect_values(&self) -> Result<(), KvError> {
+        for _ in 0..value_files::ROUNDS_PER_CYCLE {
+            let files = self.value_files()?;
+            let suspect = self.inner.suspect_value_file.lock().clone();
+            let has_suspect = files.iter().any(|file| Some(&file.name) == suspect.as_ref());
+            if !has_suspect && !value_files::have_much_garbage(&files) {
+                break;
+            }
+            let rewritten = value_files::rewrite_oldest(&self.inner.database, files.len());
+            rewritten
+                .map_err(|error| rocksdb_error("collecting the garbage among the values", error))?;
         }
         Ok(())
     }
@@ -588,16 +740,15 @@ impl StateStorage for StateDb {
         self.inner.corruption.get().cloned()
     }
 
-    /// Bytes of table files and memtables.
+    /// Bytes of table files, value files and memtables.
     fn approximate_bytes(&self) -> Result<u64, KvError> {
-        self.inner.check()?;
-        let mut bytes = 0;
-        for family in Family::ALL {
+        let mut bytes = self.value_files()?.iter().map(|file| file.bytes).sum();
+        for (_, family) in self.inner.families() {
             for property in [properties::LIVE_SST_FILES_SIZE, properties::CUR_SIZE_ALL_MEM_TABLES] {
                 bytes += self
                     .inner
                     .database
-                    .property_int_value_cf(self.inner.family(family), property)
+                    .property_int_value_cf(family, property)
                     .map_err(|error| self.inner.fail("measuring the state", error))?
                     .unwrap_or(0);
             }

@@ -7,10 +7,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::empty_ranges::EmptyRanges;
 use ratoon_model::kv::{Cursor, Family, KvError, StoreFault, View};
-use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
+use rocksdb::{
+    ColumnFamily, DBPinnableSlice, DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot,
+};
 
 use super::state_db::Inner;
+use super::value_files;
+use super::values::{AttachingCursor, Detached, ValueSource};
+
+/// The size of the large values in a range of records is exact for this many rows.
+const SUMMED_ROWS_MAX: usize = 20_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
@@ -49,47 +57,38 @@ impl SnapshotView {
 
 impl View for SnapshotView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        let inner = self.snapshot.borrow_owner();
-        inner.check()?;
-        self.snapshot
-            .borrow_dependent()
-            .get_pinned_cf_opt(inner.family(family), key, read_options(self.purpose))
-            .map(|value| value.map(|slice| Bytes::copy_from_slice(&slice)))
-            .map_err(|error| read_failure(inner, self.purpose, "reading a key of the state", error))
+        self.reader().get(family, key)
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
-        self.iterate(family, read_options(self.purpose))
+        self.reader().cursor(family, None)
     }
 
     fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
-        self.iterate(family, bounded_options(self.purpose, end))
+        self.reader().cursor(family, Some(end))
     }
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
-        let open = || self.iterate(Family::Records, lookup_options(self.purpose));
-        match self.purpose {
-            Purpose::Serving | Purpose::Cached => {
-                with_cache(self.snapshot.borrow_owner(), self.sequence, open)
-            }
-            Purpose::Sweeping => open(),
-        }
+        self.reader().version_cursor(self.sequence)
+    }
+
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        Some(&self.snapshot.borrow_owner().empty_ranges)
     }
 
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
-        let inner = self.snapshot.borrow_owner();
-        inner.check()?;
-        let range = rocksdb::Range::new(start, end);
-        Ok(inner.database().get_approximate_sizes_cf(inner.family(family), &[range]).iter().sum())
+        let reader = self.reader();
+        reader.inner.check()?;
+        let values_bytes =
+            if family == Family::Records { reader.values_bytes(start, end)? } else { 0 };
+        Ok(reader.table_bytes(reader.inner.family(family), start, end) + values_bytes)
     }
 }
 
 impl SnapshotView {
-    fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
-        let inner = self.snapshot.borrow_owner();
-        let iterator =
-            self.snapshot.borrow_dependent().raw_iterator_cf_opt(inner.family(family), options);
-        Box::new(RocksCursor { iterator, inner, purpose: self.purpose, is_latest: false })
+    fn reader(&self) -> Reader<'_> {
+        let snapshot = Some(self.snapshot.borrow_dependent());
+        Reader { inner: self.snapshot.borrow_owner(), snapshot, purpose: self.purpose }
     }
 }
 
@@ -103,108 +102,182 @@ impl LatestView {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
         LatestView { inner }
     }
+
+    fn reader(&self) -> Reader<'_> {
+        Reader { inner: &self.inner, snapshot: None, purpose: Purpose::Serving }
+    }
 }
 
 impl View for LatestView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        self.inner.check()?;
-        let options = read_options(Purpose::Serving);
-        self.inner
-            .database()
-            .get_pinned_cf_opt(self.inner.family(family), key, &options)
-            .map(|value| value.map(|slice| Bytes::copy_from_slice(&slice)))
-            .map_err(|error| self.inner.fail("reading a key of the state", error))
-            .map_err(|error| self.inner.misread.get_or_init(|| error).clone())
+        self.reader().get(family, key)
     }
 
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
-        self.iterate(family, read_options(Purpose::Serving))
+        self.reader().cursor(family, None)
     }
 
     fn cursor_before<'a>(&'a self, family: Family, end: &[u8]) -> Box<dyn Cursor + 'a> {
-        self.iterate(family, bounded_options(Purpose::Serving, end))
+        self.reader().cursor(family, Some(end))
     }
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
-        let open = || self.iterate(Family::Records, lookup_options(Purpose::Serving));
-        with_cache(&self.inner, self.inner.database().latest_sequence_number(), open)
+        self.reader().version_cursor(self.inner.database().latest_sequence_number())
     }
 }
 
-impl LatestView {
-    fn iterate(&self, family: Family, options: ReadOptions) -> Box<dyn Cursor + '_> {
-        let iterator =
-            self.inner.database().raw_iterator_cf_opt(self.inner.family(family), options);
-        Box::new(RocksCursor {
-            iterator,
-            inner: &self.inner,
-            purpose: Purpose::Serving,
-            is_latest: true,
-        })
-    }
-}
-
-/// Returns a cursor that reads through the cache of newest versions. It bypasses the cache if the
-/// database has failed or was closed, because the read must then return that error, and no cached
-/// rows.
-fn with_cache<'a>(
+/// The reads of both kinds of views.
+#[derive(Clone, Copy)]
+struct Reader<'a> {
     inner: &'a Inner,
-    sequence: u64,
-    open: impl Fn() -> Box<dyn Cursor + 'a> + Send + 'a,
-) -> Box<dyn Cursor + 'a> {
-    if inner.check().is_ok() { inner.newest_versions.cursor(sequence, open) } else { open() }
-}
-
-fn bounded_options(purpose: Purpose, end: &[u8]) -> ReadOptions {
-    let mut options = read_options(purpose);
-    options.set_iterate_upper_bound(end);
-    options
-}
-
-/// Options for seeks to the versions of one record: bloom filters skip files without that record.
-fn lookup_options(purpose: Purpose) -> ReadOptions {
-    let mut options = read_options(purpose);
-    options.set_total_order_seek(false);
-    options.set_prefix_same_as_start(true);
-    options
-}
-
-fn read_options(purpose: Purpose) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    // `Records` has a prefix extractor; without this option an iterator could stop at the end of a
-    // prefix.
-    options.set_total_order_seek(true);
-    match purpose {
-        Purpose::Serving => {}
-        Purpose::Cached => options.set_read_tier(ReadTier::BlockCache),
-        Purpose::Sweeping => options.fill_cache(false),
-    }
-    options
-}
-
-/// Converts the error of a read, and records it as the database's failure. A cached read that would
-/// need the disk is not recorded, because that is no fault of the database.
-fn read_failure(
-    inner: &Inner,
+    /// None: the latest data.
+    snapshot: Option<&'a Snapshot<'a>>,
     purpose: Purpose,
-    attempted: &str,
-    error: rocksdb::Error,
-) -> KvError {
-    if purpose == Purpose::Cached && error.kind() == ErrorKind::Incomplete {
-        return KvError {
-            attempted: attempted.to_owned(),
-            cause: error.into_string(),
-            fault: StoreFault::Closed,
-        };
+}
+
+impl<'a> Reader<'a> {
+    fn get(self, family: Family, key: &[u8]) -> Result<Option<Bytes>, KvError> {
+        let Some(row) = self.get_stored(self.inner.family(family), key)? else { return Ok(None) };
+        match Detached::parse(&row).filter(|_| family == Family::Records) {
+            Some(detached) => self.attach(key, detached).map(Some),
+            None => Ok(Some(Bytes::copy_from_slice(&row))),
+        }
     }
-    inner.fail(attempted, error)
+
+    fn get_stored(
+        self,
+        family: &ColumnFamily,
+        key: &[u8],
+    ) -> Result<Option<DBPinnableSlice<'a>>, KvError> {
+        self.inner.check()?;
+        let row = self.inner.database().get_pinned_cf_opt(family, key, &self.options());
+        row.map_err(|error| self.failure("reading a key of the state", error))
+    }
+
+    fn cursor(self, family: Family, end: Option<&[u8]>) -> Box<dyn Cursor + 'a> {
+        let mut options = self.options();
+        if let Some(end) = end {
+            options.set_iterate_upper_bound(end);
+        }
+        let stored = self.stored_cursor(self.inner.family(family), options);
+        if family == Family::Records { AttachingCursor::boxed(stored, self) } else { stored }
+    }
+
+    /// `sequence` is a number up to which the reader sees all writes.
+    fn version_cursor(self, sequence: u64) -> Box<dyn Cursor + 'a> {
+        let open = move || {
+            // Bloom filters skip the files without the record.
+            let mut options = self.options();
+            options.set_total_order_seek(false);
+            options.set_prefix_same_as_start(true);
+            self.stored_cursor(self.inner.family(Family::Records), options)
+        };
+
+        // A database that has failed or was closed must return that error, and no cached rows.
+        let uses_cache = self.purpose != Purpose::Sweeping && self.inner.check().is_ok();
+        let stored =
+            if uses_cache { self.inner.newest_versions.cursor(sequence, open) } else { open() };
+        AttachingCursor::boxed(stored, self)
+    }
+
+    fn stored_cursor(self, family: &ColumnFamily, options: ReadOptions) -> Box<dyn Cursor + 'a> {
+        let iterator = self.inner.database().raw_iterator_cf_opt(family, options);
+        Box::new(RocksCursor { iterator, reader: self })
+    }
+
+    fn table_bytes(self, family: &ColumnFamily, start: &[u8], end: &[u8]) -> u64 {
+        self.inner
+            .database()
+            .get_approximate_sizes_cf(family, &[rocksdb::Range::new(start, end)])
+            .iter()
+            .sum()
+    }
+
+    /// The space that the large values of a range of records take.
+    fn values_bytes(self, start: &[u8], end: &[u8]) -> Result<u64, KvError> {
+        let values = value_files::family(self.inner.database());
+        let all_keys_bytes = self.table_bytes(values, &[], &[0xff; 9]);
+        if all_keys_bytes == 0 {
+            return Ok(0);
+        }
+
+        // Sum up the first rows.
+        let mut options = self.options();
+        options.set_iterate_upper_bound(end);
+        let mut rows = self.stored_cursor(self.inner.family(Family::Records), options);
+        let mut bytes = 0;
+        rows.seek(start);
+        for _ in 0..SUMMED_ROWS_MAX {
+            let Some((_, row)) = rows.entry() else { break };
+            bytes += Detached::parse(row).map_or(0, |detached| detached.stored_bytes as u64);
+            rows.next();
+        }
+
+        // Assume that the other values have the average size.
+        let Some(next) = rows.key() else { return rows.status().map(|()| bytes) };
+        let files = value_files::list(self.inner.database())
+            .map_err(|error| self.failure("measuring the state", error))?;
+        let live_bytes: u64 = files.iter().map(|file| file.bytes - file.garbage_bytes).sum();
+        let share = self.table_bytes(values, next, end) as f64 / all_keys_bytes as f64;
+        Ok(bytes + (live_bytes as f64 * share) as u64)
+    }
+
+    fn options(self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        // `Records` has a prefix extractor; without this option an iterator could stop at the end of a
+        // prefix.
+        options.set_total_order_seek(true);
+        if let Some(snapshot) = self.snapshot {
+            options.set_snapshot(snapshot);
+        }
+        match self.purpose {
+            Purpose::Serving => {}
+            Purpose::Cached => options.set_read_tier(ReadTier::BlockCache),
+            Purpose::Sweeping => options.fill_cache(false),
+        }
+        options
+    }
+
+    /// Converts the error of a read, and records it as the database's failure. A cached read that
+    /// would need the disk is not recorded, because that is no fault of the database.
+    fn failure(self, attempted: &str, error: rocksdb::Error) -> KvError {
+        if self.purpose == Purpose::Cached && error.kind() == ErrorKind::Incomplete {
+            return KvError {
+                attempted: attempted.to_owned(),
+                cause: error.into_string(),
+                fault: StoreFault::Closed,
+            };
+        }
+        self.misread(self.inner.fail(attempted, error))
+    }
+
+    /// Records an error if it is one of the writer.
+    fn misread(self, error: KvError) -> KvError {
+        if self.snapshot.is_some() {
+            error
+        } else {
+            self.inner.misread.get_or_init(|| error).clone()
+        }
+    }
+}
+
+impl<'a> ValueSource<'a> for Reader<'a> {
+    fn attach(&self, key: &[u8], detached: Detached<'_>) -> Result<Bytes, KvError> {
+        let stored = self.get_stored(value_files::family(self.inner.database()), key)?;
+        self.inner.attach(detached, stored.as_deref()).map_err(|error| self.misread(error))
+    }
+
+    fn values(&self) -> Box<dyn Cursor + 'a> {
+        // The values of a scan would push the heads of all records out of the cache.
+        let mut options = self.options();
+        options.fill_cache(false);
+        self.stored_cursor(value_files::family(self.inner.database()), options)
+    }
 }
 
 struct RocksCursor<'a> {
     iterator: DBRawIterator<'a>,
-    inner: &'a Inner,
-    purpose: Purpose,
-    is_latest: bool,
+    reader: Reader<'a>,
 }
 
 impl Cursor for RocksCursor<'_> {
@@ -234,12 +307,13 @@ impl Cursor for RocksCursor<'_> {
     }
 
     fn status(&self) -> Result<(), KvError> {
-        self.inner.check()?;
-        match self.iterator.status().map_err(|error| {
-            read_failure(self.inner, self.purpose, "iterating over the state", error)
-        }) {
-            Err(error) if self.is_latest => Err(self.inner.misread.get_or_init(|| error).clone()),
-            status => status,
-        }
+        self.reader.inner.check()?;
+        self.iterator
+            .status()
+            .map_err(|error| self.reader.failure("iterating over the state", error))
+    }
+
+    fn key(&self) -> Option<&[u8]> {
+        self.iterator.key()
     }
 }

@@ -30,13 +30,12 @@ struct Place {
 }
 
 /// Returns the places of the inner and the outer copy. The outer copy outlasts its log, so it is
-/// valid only with the id that RocksDB has given to that log.
-fn places(log: &Path) -> Result<[Place; 2], StorageError> {
-    let id = read_small(&log.join("IDENTITY"))?;
-    Ok([
+/// valid only with the id of that log.
+fn places(log: &Path, id: &[u8]) -> [Place; 2] {
+    [
         Place { path: log.join("WITNESS"), key: b"witness".to_vec() },
-        Place { path: log.with_extension("witness"), key: id },
-    ])
+        Place { path: log.with_extension("witness"), key: id.to_vec() },
+    ]
 }
 
 /// Reads a small file. The result is empty if the file is missing or too long.
@@ -49,9 +48,9 @@ fn read_small(path: &Path) -> Result<Vec<u8>, StorageError> {
 
 impl Witness {
     /// The last write that is known to be synced; `None` if no copy is readable.
-    pub fn read(log: &Path) -> Result<Option<u64>, StorageError> {
+    pub fn read(log: &Path, id: &[u8]) -> Result<Option<u64>, StorageError> {
         let mut highest = None;
-        for Place { path, key } in places(log)? {
+        for Place { path, key } in places(log, id) {
             if let Ok([sequence]) = frame::decode_integers(VERSION, &key, &read_small(&path)?) {
                 highest = highest.max(Some(sequence));
             }
@@ -60,9 +59,9 @@ impl Witness {
     }
 
     /// Writes both copies durably, for a log that is known to be complete.
-    pub fn create(log: &Path, sequence: u64) -> Result<Witness, StorageError> {
+    pub fn create(log: &Path, id: &[u8], sequence: u64) -> Result<Witness, StorageError> {
         let mut copies = Vec::new();
-        for place in places(log)? {
+        for place in places(log, id) {
             let bytes = frame::encode_integers(VERSION, &place.key, [sequence]);
             // Write in place, because the disk may be full.
             let write = || {

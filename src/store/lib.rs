@@ -19,6 +19,7 @@
 //! | keep revisions by tags and for undo | `history/` |
 //! | let only merges change a namespace | `protection.rs` |
 //! | write records, at once or over many entries | `write/`, `staging/` |
+//! | delete a range of keys | `deleted_ranges.rs` |
 //! | find the records that expire at an index | `expiries/` |
 //! | read records, logs, or what is known about collections | `read/` |
 //! | know from which index a version is visible | `visibility/` |
@@ -38,6 +39,7 @@ pub mod collections;
 pub mod commands;
 pub mod commits;
 pub mod deadlines;
+pub mod deleted_ranges;
 pub mod error;
 pub mod expiries;
 pub mod gaps;

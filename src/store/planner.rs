@@ -44,10 +44,10 @@ use crate::collections::next_step;
 use crate::commits::last_of_age;
 use crate::error::StateError;
 use crate::history::temporary_tags::yielding_tags;
+use crate::read::covers::RangeDeletion;
 use crate::read::hiding;
 use crate::read::lookup::Lookup;
 use crate::read::merge_iterator::ScanBudget;
-use crate::read::range_deletions::RangeDeletion;
 use crate::read::read_view::{BEFORE_EXPIRY, ReadView};
 use crate::stored::{Applied, Commit, FreezeReason, Horizons, Layer, LayerRef, Pass};
 use crate::table::KeyRange;
@@ -633,8 +633,12 @@ impl Inspector<'_> {
         }
         let retained = retained_commits(self.view, id)?;
         let passed = retained.first().map_or(horizon, |lowest| lowest.index.min(horizon));
-        let deletions = RangeDeletion::all(self.view, id)?;
-        Ok(deletions.iter().any(|deletion| deletion.index <= passed))
+        for deletion in RangeDeletion::each(self.view, id) {
+            if deletion?.index <= passed {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// The next range of a pass. Applying it also looks for values in the layers below, which costs
@@ -672,7 +676,7 @@ impl Inspector<'_> {
             rows += 1;
             bytes += row_bytes;
             if !below.layers.is_empty() && (version.is_tombstone || version.expires.is_some()) {
-                let found = lookup.find(&below, &key, |_, value| value.len())?;
+                let found = lookup.find_size(&below, &key)?;
                 rows += below.layers.len();
                 bytes += found.map_or(0, |found| found.taken as u64);
             }

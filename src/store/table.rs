@@ -8,7 +8,7 @@ use std::iter;
 
 use bytes::Bytes;
 use prost::Message;
-use ratoon_model::kv::{Batch, Family, View};
+use ratoon_model::kv::{Batch, Cursor, Family, RowHead, View};
 use ratoon_model::types::{LostTime, Name, Risk, Scope};
 
 use super::error::StateError;
@@ -400,12 +400,25 @@ impl KeyRange {
         view: &'a dyn View,
         mut take: F,
     ) -> impl Iterator<Item = Result<T, StateError>> + use<'a, T, F> {
+        self.map_heads(view, move |_, cursor| {
+            let (key, value) = cursor.require_entry()?;
+            take(key, value)
+        })
+    }
+
+    /// Like `map`, but reads the value of a record only if `take` asks the cursor for it.
+    pub fn map_heads<'a, T, F: FnMut(RowHead<'_>, &dyn Cursor) -> Result<T, StateError>>(
+        &self,
+        view: &'a dyn View,
+        mut take: F,
+    ) -> impl Iterator<Item = Result<T, StateError>> + use<'a, T, F> {
         let mut cursor = view.cursor_before(self.family, &self.end);
         cursor.seek(&self.start);
         let end = self.end.clone();
         let mut has_failed = false;
+
         iter::from_fn(move || {
-            let Some((key, value)) = cursor.entry().filter(|(key, _)| *key < end.as_slice()) else {
+            let Some(head) = cursor.head().filter(|head| *head.key < *end) else {
                 if has_failed {
                     return None;
                 }
@@ -413,7 +426,7 @@ impl KeyRange {
                 has_failed = true;
                 return Some(Err(error.into()));
             };
-            let taken = take(key, value);
+            let taken = take(head, &*cursor);
             cursor.next();
             Some(taken)
         })

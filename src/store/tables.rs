@@ -16,9 +16,9 @@ use ratoon_model::types::{
 use super::key::{Expiring, RetainedBy, UserKey};
 use super::stored::{
     Applied, Arrival, AtIndex, AuditEntry, AuditShare, Charge, Client, Cluster, CollectionEntry,
-    CollectionEvent, ConfState, Counters, Deadline, Descriptor, Encoded, Incoming, Layer, Loans,
-    Namespace, Node, Pin, Priority, Publication, RangeEnd, Retention, Session, Tag, TimeRow, Token,
-    Upstream, UsedKey, Watermark,
+    CollectionEvent, ConfState, Counters, Cover, Deadline, Descriptor, Encoded, Incoming, Layer,
+    Loans, Namespace, Node, Pin, Priority, Publication, RangeBounds, RangeEnd, Retention, Session,
+    Tag, TimeRow, Token, Upstream, UsedKey, Watermark,
 };
 use super::table::Fate::{Deleted, Kept, Shown};
 use super::table::{AnyTable, Charges, KeyRange, Table};
@@ -30,7 +30,7 @@ pub const ALL: &[&dyn AnyTable] = &[
     &CLIENTS, &SESSIONS, &KEYED_ANSWERS, &USED_KEYS,
     &DATA_AUDIT, &ACCESS_AUDIT, &CLONE_AUDIT, &AUDIT_SHARES,
     &NAMESPACES, &COLLECTIONS, &DESCRIPTORS, &DROPPED, &INCOMING, &UPSTREAMS, &EVENTS,
-    &LAYERS, &LOANS, &RANGES, &RETENTIONS, &TAGS, &LOG, &DEADLINES, &DUE,
+    &LAYERS, &LOANS, &RANGES, &COVERS, &RANGE_BOUNDS, &RETENTIONS, &TAGS, &LOG, &DEADLINES, &DUE,
     &WATERMARKS, &WINDOWS, &PUBLICATIONS, &ARRIVALS,
     &STORED_EXPIRIES, &COLLECTED_EXPIRIES, &TRIMMED_EXPIRIES, &EXPIRY_CURSORS, &TIME_SET_BACKS,
     &SET_BACKS, &SOURCE_CLOCKS,
@@ -99,6 +99,10 @@ pub const LOANS: Table<LayerId, Loans> = Table::of_rows(0x74, Kept).charged(debt
 /// The range deletions of each layer by their start, the newest first.
 pub const RANGES: Table<(LayerId, UserKey, Reverse<Index>), RangeEnd> =
     Table::of_family(Family::Ranges, Kept);
+/// An index of the range deletions: disjoint pieces of them, by their start. See `read/covers.rs`.
+pub const COVERS: Table<(LayerId, Bytes), Cover> = Table::of_rows(0x7c, Kept);
+/// A layer has this row if its range deletions are indexed.
+pub const RANGE_BOUNDS: Table<LayerId, RangeBounds> = Table::of_rows(0x7d, Kept);
 /// Each keeps a layer readable at an index.
 pub const RETENTIONS: Table<(LayerId, Index, RetainedBy), Retention> = Table::of_rows(0x15, Kept);
 pub const TAGS: Table<(CollectionId, Name), Tag> = Table::of_rows(0x16, Kept);

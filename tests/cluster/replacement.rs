@@ -40,13 +40,14 @@ fn each_kind_of_corruption_names_the_command_that_replaces_the_node_and_keeps_it
     let data = cluster.node(3).data.clone();
     let has_packs = || fs::read_dir(data.join("packs")).unwrap().next().is_some();
     cluster.wait_for("a pack on the third node", |_| has_packs().then_some(()));
-    for corrupt in ["state/CURRENT", "raft/CURRENT", "LOST"] {
+    for corrupt in ["state/CURRENT", "raft", "LOST"] {
         let old = cluster.node(3).id;
         cluster.kill(3);
         // A node that knows the others would have its log refilled.
         fs::remove_file(data.join("SEEDS")).unwrap();
         match corrupt {
             "LOST" => fs::write(data.join(corrupt), "entries are lost").unwrap(),
+            "raft" => flip_bit(&files_ending(&data.join(corrupt), ".log")[0], 3).unwrap(),
             _ => flip_bit(&data.join(corrupt), 3).unwrap(),
         }
         cluster.launch(3);

@@ -354,12 +354,10 @@ fn a_trusted_node_first_fetches_the_rows_that_only_the_others_can_read() {
 
 #[test]
 fn a_scrub_reports_a_raft_log_with_which_the_node_could_not_start_again() {
-    let mut cluster = filled(Cluster::of_three(&[]));
-    // The start writes the log to a table file.
-    cluster.stop(2);
-    cluster.start(2);
-    let table = files_ending(&cluster.node(2).data.join("raft"), ".sst").remove(0);
-    flip_bit(&table, table.metadata().unwrap().len() / 2).unwrap();
+    let cluster = filled(Cluster::of_three(&[]));
+    let segment =
+        files_ending(&cluster.node(2).data.join("raft"), ".log").into_iter().max().unwrap();
+    flip_bit(&segment, segment.metadata().unwrap().len() / 2).unwrap();
     for command in ["ratoon cluster scrub --now", "ratoon status --check"] {
         let outcome = cluster.script(command);
         assert!(outcome.code == Some(1) && outcome.stdout.contains("Raft log"), "{outcome:?}");

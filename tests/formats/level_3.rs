@@ -5,7 +5,7 @@ use std::fs;
 use ratoon_core::store::tables::APPLIED;
 use ratoon_model::kv::Batch;
 use ratoon_model::storage::{Generations, StateStorage};
-use ratoon_storage::{DataDir, Options, Shared, StateDb};
+use ratoon_storage::{DataDir, LAYOUT_LEVEL, Options, Shared, StateDb};
 
 use super::{Recording, Unpacked};
 use crate::support::Cluster;
@@ -147,8 +147,8 @@ fn a_migration_that_is_killed_at_any_sync_is_finished_by_the_next_start() {
         fs::remove_file(directory.join("kill_at_sync.fired")).unwrap();
         fs::remove_file(directory.join("kill_at_sync")).unwrap();
         let level = DataDir::unlocked(&directory.join("node-1")).feature_level().unwrap();
-        outcomes[usize::from(level == Some(4))] += 1;
-        let is_last = level == Some(4) && !directory.join("node-1/migrating").exists();
+        outcomes[usize::from(level == Some(LAYOUT_LEVEL))] += 1;
+        let is_last = level == Some(LAYOUT_LEVEL) && !directory.join("node-1/migrating").exists();
 
         main.cluster.start(1);
         if is_last || sync % 64 == 0 {

@@ -77,6 +77,10 @@ impl Default for Replica {
 impl Replica {
     /// The only replica of a new cluster.
     pub fn new() -> Replica {
+        Replica::at_level(Release::THIS.levels.highest)
+    }
+
+    pub fn at_level(feature_level: FeatureLevel) -> Replica {
         let store = MemoryState::new();
         let batch = genesis(&Genesis {
             cluster: ClusterId([7; 16]),
@@ -90,7 +94,7 @@ impl Replica {
             keyring: Keyring::of_node((NodeId(1), [0; 32])),
             created_at: UnixTime::from_millis(FOUNDED_MS),
             client: RegisteredClient::first([0; 32]),
-            feature_level: Release::THIS.levels.highest,
+            feature_level,
         });
         store.write(&batch).unwrap();
         let state = State::load(&store.latest(), FEATURES).unwrap();

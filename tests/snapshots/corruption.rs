@@ -177,7 +177,8 @@ fn a_node_with_a_corrupt_raft_log_is_refilled_by_the_others() {
     cluster.import(&tree::create_random(cluster.directory(), 2 * MIB, "wal"), "lab/files");
     cluster.wait_until_equal();
     cluster.kill(third);
-    let wal = files_ending(&cluster.node(third).data.join("raft"), ".log");
+    let mut wal = files_ending(&cluster.node(third).data.join("raft"), ".log");
+    wal.sort_by_key(|path| std::cmp::Reverse(fs::metadata(path).unwrap().len()));
     let bytes = fs::metadata(&wal[0]).expect("it exists").len();
     assert!(bytes > 256 * 1024, "the log is too short: {bytes}");
     flip_bit(&wal[0], bytes - 100 * 1024).unwrap();

@@ -4,6 +4,8 @@
 //! With `--upgrade-from`, the old release is that binary, and the new one is the binary under test.
 //! Otherwise the old release is the binary under test, and the new one is the test build, which
 //! supports one more feature level.
+//!
+//! An upgrade from the previous release converts the files of a node, so its rollback replaces the nodes.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +40,11 @@ pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     upgrade.join_and_leave(&new).await?;
     loop {
         upgrade.roll(&new).await?;
-        upgrade.roll(&old).await?;
+        if old.ends_with(crate::PREVIOUS) {
+            upgrade.replace_all(&old).await?;
+        } else {
+            upgrade.roll(&old).await?;
+        }
         if !upgrade.cluster.has_time_left() {
             break;
         }
@@ -46,8 +52,7 @@ pub async fn run(cluster: &mut ChaosCluster) -> Result<()> {
     upgrade.roll(&new).await?;
     upgrade.join_and_leave(&old).await?;
     upgrade.finalize().await?;
-    upgrade.join_and_leave(&new).await?;
-    upgrade.require_no_repair().await
+    upgrade.join_and_leave(&new).await
 }
 
 impl Upgrade<'_> {
@@ -79,6 +84,15 @@ impl Upgrade<'_> {
         self.read_files().await
     }
 
+    /// Replaces each node with a new one that runs this binary.
+    async fn replace_all(&mut self, program: &Path) -> Result<()> {
+        for number in self.cluster.numbers() {
+            self.join(program).await?;
+            self.cluster.remove(number).await?;
+        }
+        Ok(())
+    }
+
     /// Restarts a node with another binary. After a kill, the node applies again what the other
     /// release has applied before.
     async fn restart(&mut self, number: NodeNumber, program: PathBuf) -> Result<()> {
@@ -94,9 +108,9 @@ impl Upgrade<'_> {
         cluster.end_and_recover(fault).await
     }
 
-    /// Adds a node with this binary, and removes it again. The node gets its snapshot and its packs
-    /// from the members, whatever release they run.
-    async fn join_and_leave(&mut self, program: &Path) -> Result<()> {
+    /// Adds a node with this binary. It gets its snapshot and its packs from the members, whatever
+    /// release they run.
+    async fn join(&mut self, program: &Path) -> Result<NodeNumber> {
         self.write_file().await?;
         let number = self.cluster.add().await?;
         self.cluster.node_mut(number).program = Some(program.to_owned());
@@ -104,6 +118,13 @@ impl Upgrade<'_> {
         self.cluster.wait_until_joined(number).await?;
         self.cluster.compare_digests().await?;
         self.read_files().await?;
+        Ok(number)
+    }
+
+    /// Adds a node with this binary, scrubs the cluster, and removes the node again.
+    async fn join_and_leave(&mut self, program: &Path) -> Result<()> {
+        let number = self.join(program).await?;
+        self.require_no_repair().await?;
         if program == self.cluster.launcher.program {
             let refusal = self.cluster.client().call(v1::FinalizeUpgradeRequest {}).await.err();
             let refusal = refusal.context("the upgrade was finalized beside an old node")?;

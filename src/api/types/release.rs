@@ -38,6 +38,10 @@ pub enum Capability {
     MarkedIncrements,
     /// A step of the time of day hides records from writes as from reads, and never deletes anything.
     ExpiryByTimeOfDay,
+    /// The range deletions of a layer have an index, so that it can have many.
+    IndexedRangeDeletions,
+    /// Large values are in blob files, and so snapshots have such files.
+    ValuesApart,
     /// Every entry writes the row of the counters, even if they are unchanged. Only for tests.
     CountersInEveryEntry,
 }
@@ -53,6 +57,8 @@ impl Capability {
             Capability::FedMirrorsKeepHistory => 5,
             Capability::MarkedIncrements => 5,
             Capability::ExpiryByTimeOfDay => 5,
+            Capability::IndexedRangeDeletions => 5,
+            Capability::ValuesApart => 5,
             Capability::CountersInEveryEntry => TEST_LEVEL,
         };
         level >= since

@@ -15,7 +15,7 @@ use ratoon_model::limits::{
 };
 use ratoon_model::proto::internal::v1::{FeedCursor, ReceivePage, Upload};
 use ratoon_model::proto::v1;
-use ratoon_store::collections::RANGE_BOUNDS_BYTES_MAX;
+use ratoon_store::deleted_ranges::RangeLimits;
 use ratoon_store::read::lookup::Lookup;
 use ratoon_store::read::read_view::resolve;
 use ratoon_store::read::{self, ScanBudget, log};
@@ -24,6 +24,7 @@ use ratoon_testkit::charges::{
 };
 use ratoon_testkit::*;
 
+const RANGE_BOUNDS_BYTES_MAX: usize = RangeLimits::UNINDEXED.bounds_bytes;
 const LONG_RANGES_MAX: usize = RANGE_BOUNDS_BYTES_MAX / (2 * KEY_BYTES_MAX);
 const CACHED_LAYERS_MAX: usize = RANGE_CACHE_BYTES_MAX as usize / RANGE_BOUNDS_BYTES_MAX;
 
@@ -41,9 +42,10 @@ fn delete_long_range(name: &str) -> Command {
     })
 }
 
-/// The collections `c0`, `c1` and so on, each with so many long range deletions.
+/// The collections `c0`, `c1` and so on, each with so many long range deletions. They have no
+/// index, so that every reader loads them.
 fn with_collections(count: usize, ranges: usize) -> Replica {
-    let mut replica = Replica::new();
+    let mut replica = if ranges > 0 { Replica::at_level(4) } else { Replica::new() };
     for name in names("c", count) {
         replica.run(create_with_history(&name, 60_000)).unwrap();
         for _ in 0..ranges {

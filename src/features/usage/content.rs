@@ -7,11 +7,10 @@ use bytes::Bytes;
 use ratoon_api::files::{ChunkRef, content_bytes};
 use ratoon_model::kv::View;
 use ratoon_model::proto::v1::FileStorage;
-use ratoon_model::types::{Index, RunningTime};
+use ratoon_model::types::Index;
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::gc::rules::{VersionRow, versions};
-use ratoon_store::read::range_deletions::RangeDeletionMap;
-use ratoon_store::stored::LayerRef;
+use ratoon_store::read::range_deletions::RangeDeletions;
 use ratoon_store::tables;
 
 use super::{Part, share};
@@ -113,16 +112,7 @@ impl<'a> Content<'a> {
     }
 
     fn read_layer(&mut self, part: &Part) -> Result<Named, StateError> {
-        let ranges = part.layer.stored.ranges > 0;
-        let whole = LayerRef {
-            layer: part.id,
-            max_version: Index::MAX,
-            hidden: None,
-            shift: RunningTime::default(),
-            ranges,
-        };
-        let deletions = RangeDeletionMap::of(self.view, &whole)?;
-
+        let mut deletions = RangeDeletions::of(self.view, part.id)?;
         let mut named = Named { hides_duplicates: part.hides_duplicates, ..Named::default() };
         let mut last_key = Bytes::new();
         let mut found_bytes = 0_u64;
@@ -131,7 +121,7 @@ impl<'a> Content<'a> {
         let reserved_bytes = self.budget_bytes / 2;
         for row in versions(self.view, &tables::records(part.id)) {
             let VersionRow { key, version, .. } = row?;
-            let deleted_at = deletions.over(&key, whole.max_version);
+            let deleted_at = deletions.over(&key, Index::MAX)?;
             let is_deleted = part.layer.closed_at.is_some()
                 || deleted_at.is_some_and(|index| index > version.index);
 

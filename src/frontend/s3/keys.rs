@@ -137,7 +137,10 @@ mod tests {
     use crate::s3::testing::state_after;
 
     fn assert_located(s3_key: &str, collection: &str, key: &'static str) {
-        let state = state_after(vec![Command::create_collection("photos".parse().unwrap())]);
+        let state = state_after(
+            ratoon_model::types::NEWEST_LEVEL,
+            vec![Command::create_collection("photos".parse().unwrap())],
+        );
         let collection: CollectionName = collection.parse().unwrap();
         let location = Location::of_object(&state.latest(), &collection.namespace, s3_key).unwrap();
         assert_eq!(location, Location { collection, key: key.into() });

@@ -643,7 +643,8 @@ mod tests {
                 commands.push(Command::write(WriteBatch { writes: vec![write] }));
             }
         }
-        let state = state_after(commands);
+        // At this level, each scan loads all range deletions.
+        let state = state_after(4, commands);
         let view = state.latest();
         let namespace = Name::parse("namespace", "default").unwrap();
         for (delimiter, expected) in [(None, "a/k b/k c/k d/k l/k"), (Some("/"), "a/ b/ c/ d/ l/")]

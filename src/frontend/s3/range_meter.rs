@@ -1,6 +1,6 @@
 //! Counts the range deletions that one page of a listing reads.
 //!
-//! A page consists of many scans or histories, and each of them loads the range deletions of all
+//! A page consists of many scans or histories, and each of them may load the range deletions of all
 //! its layers, however little it returns. The meter never fails a read. Instead, the listing checks
 //! the meter, and ends the page when the limit is reached.
 
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use ratoon_core::store::read::ROW_COST_BYTES;
+use ratoon_model::empty_ranges::EmptyRanges;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::limits::SCAN_PAGE_READ_BYTES_MAX;
 use ratoon_model::types::{RegisteredClient, UnixTime};
@@ -75,6 +76,10 @@ impl View for RangeMeter<'_> {
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.view.version_cursor()
+    }
+
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        self.view.empty_ranges()
     }
 }
 

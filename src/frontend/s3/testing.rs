@@ -10,7 +10,7 @@ use ratoon_model::storage::StateStorage;
 use ratoon_model::storage::memory::MemoryState;
 use ratoon_model::types::{
     Addresses, ClusterId, ClusterTime, Command, Committed, Keyring, Node, NodeId, Payload,
-    RegisteredClient, Release, UnixTime,
+    RegisteredClient, UnixTime,
 };
 
 use super::error::Outcome;
@@ -25,7 +25,7 @@ pub(super) fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
 }
 
 /// The state of a new cluster that has applied these commands.
-pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
+pub(super) fn state_after(feature_level: u32, commands: Vec<Command>) -> MemoryState {
     let id = NodeId(1);
     let first = genesis(&Genesis {
         cluster: ClusterId([1; 16]),
@@ -39,7 +39,7 @@ pub(super) fn state_after(commands: Vec<Command>) -> MemoryState {
         keyring: Keyring::of_node((id, [0; 32])),
         created_at: UnixTime::from_millis(1),
         client: RegisteredClient::first([0; 32]),
-        feature_level: Release::THIS.levels.highest,
+        feature_level,
     });
     let store = MemoryState::new();
     store.write(&first).unwrap();

@@ -9,6 +9,7 @@ pub mod keys;
 pub mod local;
 pub mod peer;
 pub mod rows;
+pub mod versions;
 
 #[cfg(test)]
 mod fuzz;

@@ -33,7 +33,7 @@ pub fn decode<'a, T: Row + BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, D
 /// readable.
 #[macro_export]
 macro_rules! formats {
-    ($($row:ty = $what:literal, $format:literal;)*) => {
+    ($($row:ty = $what:literal, $format:expr;)*) => {
         $(impl $crate::codec::rows::Row for $row {
             const WHAT: &'static str = $what;
             const FORMAT: u8 = $format;
@@ -60,6 +60,15 @@ pub struct Applied {
 impl Applied {
     /// Its key in the family `Meta`. The storage reads this row to learn what is durable.
     pub const KEY: &[u8] = &[0x01];
+}
+
+/// The key of the store's counters in the family `Meta`.
+pub const COUNTERS_KEY: &[u8] = &[0x04];
+
+/// The feature level in a row of the counters, which begin with it in every format.
+pub fn feature_level_in(counters: &[u8]) -> Option<types::FeatureLevel> {
+    let decoded = bincode::decode_from_slice(counters.get(1..)?, bincode::config::standard());
+    decoded.ok().map(|(level, _)| level)
 }
 
 /// Earlier steps of the time of day, as far as they matter later.

@@ -64,6 +64,11 @@ pub trait StateStorage: Clone {
     fn compact_deletions(&self) -> Result<(), KvError> {
         Ok(())
     }
+    /// Frees the disk space of deleted large values, if it is a noticeable share. May take minutes.
+    fn collect_values(&self) -> Result<(), KvError> {
+        Ok(())
+    }
+
     /// The first read or write that has hit corrupt bytes.
     fn corruption(&self) -> Option<KvError>;
     fn approximate_bytes(&self) -> Result<u64, KvError>;

@@ -26,7 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{OptionFuture, pending};
-use ratoon_model::limits::{RAFT_MEMTABLE_BYTES_MAX, SCRUB_RANGE_BYTES};
+use ratoon_model::limits::{MIB, SCRUB_RANGE_BYTES};
 use slog::{Discard, Logger, info, o, warn};
 use tokio_util::sync::CancellationToken;
 
@@ -602,7 +602,7 @@ fn storage_options(config: &Config) -> ratoon_storage::Options {
     ratoon_storage::Options {
         memtable_bytes: plan.memtable_bytes,
         block_cache_bytes: plan.block_cache_bytes,
-        raft_memtable_bytes: (plan.memtable_bytes / 2).min(RAFT_MEMTABLE_BYTES_MAX),
+        log_segment_bytes: (plan.memtable_bytes / 8).clamp(MIB, 16 * MIB),
         ..ratoon_storage::Options::default()
     }
 }

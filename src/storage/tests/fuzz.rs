@@ -1,52 +1,17 @@
-//! Fuzz targets for records of the Raft log and the small files of the data directory.
+//! Fuzz targets for the small files of the data directory.
 
 mod staging;
 
 use std::fs;
 
-use bytes::Bytes;
 use ratoon_core::store::stored;
-use ratoon_fuzz::{Target, Verdict, bounded, canonical};
+use ratoon_fuzz::{Target, Verdict, bounded};
 use ratoon_model::codec::{encode_install_plan, frame, local};
-use ratoon_model::log::{HardState, InstallPlan, LogEntry, LogStart};
+use ratoon_model::log::{HardState, InstallPlan, LogStart};
 use ratoon_model::storage::{Generations, StorageError};
 use ratoon_model::types::Term;
 
 use crate::DataDir;
-use crate::log_records::*;
-
-#[test]
-fn records_of_the_raft_log() {
-    let entry = LogEntry { index: 7, term: Term(3), bytes: Bytes::from_static(b"entry") };
-    let state = HardState { term: Term(3), vote: 2, commit: 7 };
-    let start = LogStart { index: 1, term: Term(1) };
-    let examples = vec![
-        ("entry", encode_entry(&entry)),
-        ("hard-state", encode_hard_state(&state)),
-        ("start", encode_start(&start)),
-    ];
-    Target::new("log-record", examples).run(|input| {
-        // Decode the input as it is, and its payload with a correct checksum for each kind of key.
-        let payload = &input[input.len().min(frame::HEADER_BYTES)..];
-        let framed = |key: &[u8]| frame::encode(1, key, payload);
-        let entry = |input: &[u8]| canonical(input, |bytes| decode_entry(7, bytes), encode_entry);
-        let state = |input: &[u8]| canonical(input, decode_hard_state, encode_hard_state);
-        let start = |input: &[u8]| canonical(input, decode_start, encode_start);
-        assert!(decode_entry(8, input).is_err() && decode_entry_term(8, input).is_err());
-        let verdicts = [
-            entry(input),
-            state(input),
-            start(input),
-            entry(&framed(&entry_key(7))),
-            state(&framed(HARD_STATE_KEY)),
-            start(&framed(START_KEY)),
-        ];
-        if let Some(index) = entry_index(input) {
-            assert_eq!(entry_key(index), input);
-        }
-        verdicts.into_iter().fold(Verdict::Refused, Verdict::or)
-    });
-}
 
 #[test]
 fn files_of_the_data_directory() {

@@ -113,7 +113,9 @@ impl Replica {
         self.db.flush().unwrap();
         self.db.compact_deletions().unwrap();
         wait_for_compactions(&self.db);
-        self.db.live_files().unwrap().iter().map(|file| file.bytes).sum()
+        self.db.collect_values().unwrap();
+        let tables = self.db.live_files().unwrap().into_iter().map(|file| file.bytes);
+        tables.chain(self.db.value_files().unwrap().into_iter().map(|file| file.bytes)).sum()
     }
 }
 

@@ -12,9 +12,8 @@ use ratoon_model::storage::{LogStorage, StorageError};
 use ratoon_model::types::Term;
 use tempfile::TempDir;
 
-use super::{entries, hard_state, kill, options, shared};
+use super::{copy_directory, entries, hard_state, options, shared};
 use crate::RaftLog;
-use crate::log_records::entry_key;
 
 const START: LogStart = LogStart { index: 10, term: Term(2) };
 
@@ -68,7 +67,7 @@ impl CrashingLog for Disk {
     fn crash(&mut self) -> HardState {
         let before = self.path();
         self.crashes += 1;
-        kill(self.log.database_for_tests(), &before, &self.path());
+        copy_directory(&before, &self.path());
         let (log, hard_state) = RaftLog::open(&self.path(), &shared(), &options()).unwrap();
         self.log = log;
         fs::remove_dir_all(before).unwrap();
@@ -321,32 +320,11 @@ fn after_a_failed_write_all_further_writes_fail() {
     let disk = Disk::new();
     disk.log.write(&[entries(11, 11, 2, 1)]).unwrap();
     let reader = disk.log.clone();
-    disk.log.fail_for_tests();
+    disk.log.seal("for a test");
     assert!(disk.log.write(&[entries(12, 12, 2, 1)]).is_err());
     assert!(disk.log.compact_to(10).is_err());
     assert_eq!(reader.last_index(), 11);
     assert_eq!(reader.term(11).unwrap(), Some(Term(2)));
-}
-
-#[test]
-fn a_log_with_a_gap_a_corrupt_entry_or_a_commit_beyond_its_end_does_not_open() {
-    let corruptions: [&dyn Fn(&rocksdb::DB); 4] = [
-        &|database| database.delete(entry_key(14)).unwrap(),
-        &|database| database.put(entry_key(14), b"not an entry").unwrap(),
-        &|database| database.delete(entry_key(20)).unwrap(),
-        &|database| database.put(entry_key(9), b"before the start").unwrap(),
-    ];
-    for (number, corruption) in corruptions.into_iter().enumerate() {
-        let disk = Disk::new();
-        let mut write = entries(11, 20, 2, 100);
-        write.hard_state = Some(hard_state(2, 0, 20));
-        disk.log.write(&[write]).unwrap();
-        corruption(disk.log.database_for_tests());
-        let path = disk.root.path().join("corrupt");
-        kill(disk.log.database_for_tests(), &disk.path(), &path);
-        let error = RaftLog::open(&path, &shared(), &options()).err().unwrap();
-        assert!(matches!(error, StorageError::Corrupt { .. }), "{number}: {error}");
-    }
 }
 
 #[test]

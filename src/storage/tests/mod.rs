@@ -7,8 +7,9 @@ mod garbage;
 mod install;
 mod log;
 mod reads;
+mod segments;
 mod state;
-mod wal;
+mod values;
 
 use std::fs;
 use std::path::Path;

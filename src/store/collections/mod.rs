@@ -16,10 +16,9 @@ pub(crate) mod materialize;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use ratoon_api::limits::{EVENTS_MAX, KIB};
+use ratoon_api::limits::EVENTS_MAX;
 use ratoon_model::limits::{
-    COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX,
-    RANGES_PER_LAYER_MAX, VALUE_BYTES_MAX,
+    COLLECTIONS_MAX, HISTORY_MS_DEFAULT, NAMESPACE_COLLECTIONS_MAX, NAMESPACES_MAX, VALUE_BYTES_MAX,
 };
 use ratoon_model::proto::v1;
 use ratoon_model::proto::v1::log_entry::Kind;
@@ -32,27 +31,23 @@ use super::error::{RequestError, StateError, decrement, limit_reached};
 use super::history::log::count_all;
 use super::key::Expiring;
 use super::layers::put_entry;
-use super::read::range_deletions::RangeDeletion;
+use super::read::covers::RangeDeletion;
 use super::stored::{
     AtIndex, Change, ChangeLog, CollectionEntry, CollectionEvent, Copies, Counts, Descriptor,
-    Layer, LayerStored, Namespace, Origin, Placement, RangeEnd, Settings, SourceNamespace,
+    Layer, LayerStored, Namespace, Origin, Placement, Settings, SourceNamespace,
 };
 use super::transaction::Transaction;
 use super::transaction::audit::shown_range;
 use super::visibility::{require_idle, times};
-use super::{catalog, change_log, deadlines, protection, write};
+use super::{catalog, change_log, deadlines, deleted_ranges, protection, write};
 use crate::history::log::{append_to_log, log_entry, shorten_undo};
-use crate::key::UserKey;
-use crate::tables::{COLLECTIONS, DESCRIPTORS, DROPPED, EVENTS, LAYERS, NAMESPACES, RANGES};
+use crate::tables::{COLLECTIONS, DESCRIPTORS, DROPPED, EVENTS, LAYERS, NAMESPACES};
 use crate::transaction::hooks::{self, Event, Proposal};
 
 pub use disposal::Disposal;
 
 pub use materialize::next_step;
 
-/// Total size of the start and end keys of a layer's range tombstones. Every reader of the layer
-/// holds them in memory.
-pub const RANGE_BOUNDS_BYTES_MAX: usize = 256 * KIB;
 /// How long the content before a merge, a restore or a replacing import stays readable.
 pub const UNDO_MS_DEFAULT: u64 = 30 * 24 * 3600 * 1000;
 
@@ -317,11 +312,12 @@ fn add_range_deletion(
     layer: LayerId,
     mut row: Layer,
 ) -> Result<(), RequestError> {
-    require_room_for_range(tx, layer, &row, range)?;
     let index = tx.index();
-    let end = (!range.end.is_empty()).then(|| range.end.to_vec());
-    let key = (layer, UserKey(range.start.clone()), Reverse(index));
-    RANGES.put(tx, &key, &RangeEnd { key: end.clone() });
+    let end = Some(range.end.clone()).filter(|end| !end.is_empty());
+    let deletion = RangeDeletion { start: range.start.clone(), end, index };
+    deleted_ranges::add(tx, layer, &row, &deletion)?;
+
+    let end = deletion.end.map(Vec::from);
     change_log::log_change(tx, layer, &mut row, &range.start, Change::DeleteRange { end });
     let stored = &mut row.stored;
     stored.ranges += 1;
@@ -333,29 +329,6 @@ fn add_range_deletion(
     row.counts.inexact = true;
     LAYERS.put(tx, &layer, &row);
     put_entry(tx, &range.collection, layer, &row);
-    Ok(())
-}
-
-fn require_room_for_range(
-    tx: &Transaction<'_>,
-    id: LayerId,
-    layer: &Layer,
-    range: &DeleteRange,
-) -> Result<(), RequestError> {
-    let hint = "delete all records, or wait: garbage collection removes deleted ranges \
-                that are older than the history, unless a tag or a clone needs them; \
-                if the collection is itself a clone, materialize it first";
-    if layer.stored.ranges >= RANGES_PER_LAYER_MAX {
-        let what = "deleted ranges in one collection";
-        return Err(limit_reached(what, RANGES_PER_LAYER_MAX).hint(hint).into());
-    }
-    let stored = RangeDeletion::all(tx, id)?;
-    tx.count_metadata(stored.iter().map(RangeDeletion::cost_bytes).sum());
-    let stored_bytes: usize = stored.iter().map(RangeDeletion::bounds_bytes).sum();
-    if stored_bytes + range.start.len() + range.end.len() > RANGE_BOUNDS_BYTES_MAX {
-        let what = "bytes in the bounds of one collection's deleted ranges";
-        return Err(limit_reached(what, RANGE_BOUNDS_BYTES_MAX as u64).hint(hint).into());
-    }
     Ok(())
 }
 

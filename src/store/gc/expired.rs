@@ -6,7 +6,7 @@ use super::rules::{GcDecision, KeyVersions};
 use crate::change_log::change_bytes;
 use crate::error::StateError;
 use crate::expiries::{ExpiryKey, ExpiryTable, LayerClock};
-use crate::read::range_deletions::RangeDeletion;
+use crate::read::deletion_map::RangeDeletionMap;
 use crate::stored::{Commit, Layer};
 use crate::transaction::Transaction;
 use crate::visibility::{oldest_readable, published_at, window_at};
@@ -18,7 +18,7 @@ pub fn collect_expiries(
     layer: &mut Layer,
     keys: &[KeyVersions],
     decisions: &[Vec<GcDecision>],
-    deletions: &[RangeDeletion],
+    deletions: &RangeDeletionMap,
 ) -> Result<(), StateError> {
     if !layer.stored.has_expiry {
         return Ok(());
@@ -87,18 +87,15 @@ fn replaced_at(
     LayerClock { view, id, layer }: LayerClock<'_>,
     key: &KeyVersions,
     position: usize,
-    deletions: &[RangeDeletion],
+    deletions: &RangeDeletionMap,
 ) -> Result<Option<Index>, StateError> {
     let version = key.versions[position].index;
-    let deleted_at = deletions
-        .iter()
-        .filter(|deletion| deletion.index > version && deletion.covers(&key.key))
-        .map(|deletion| deletion.index);
+    let deleted_at = deletions.first_after(&key.key, version);
     let newer = key.versions[..position].last().map(|newer| newer.index).or(key.newer);
-    let Some(newer) = newer else { return Ok(deleted_at.min()) };
+    let Some(newer) = newer else { return Ok(deleted_at) };
     let overwritten_at = match window_at(view, id, layer, newer)? {
         Some(window) if window.start == newer => Some(window.end),
         _ => published_at(view, id, layer, newer)?,
     };
-    Ok(deleted_at.chain(overwritten_at).min())
+    Ok(deleted_at.into_iter().chain(overwritten_at).min())
 }

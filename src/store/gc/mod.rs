@@ -20,7 +20,7 @@ use ratoon_model::limits::{BATCH_WRITES_MAX, GARBAGE_STEP_ROWS_MAX};
 use ratoon_model::types::{
     Capability, ClusterTime, Code, CommitTime, Failure, Index, LayerId, Purge, Purged, RunningTime,
 };
-use rules::{GcDecision, GcRules, KeyVersions, VersionRow, versions};
+use rules::{GcDecision, GcRules, KeyVersions, Version, VersionRow, versions};
 
 use super::catalog::{descriptor_at, is_restorable, name_in};
 use super::change_log::{self, GroupSummary, change_bytes};
@@ -29,9 +29,10 @@ use super::error::{RequestError, StateError};
 use super::expiries::{self, for_all_readers, upkeep};
 use super::history::{log, retention};
 use super::key::{Expiring, RetainedBy, version_row, versions_of};
+use super::read::covers::{RangeDeletion, is_indexed};
+use super::read::deletion_map::RangeDeletionMap;
 use super::read::lookup::Lookup;
 use super::read::merge_iterator::ScanBudget;
-use super::read::range_deletions::RangeDeletion;
 use super::read::read_view::{BEFORE_EXPIRY, ReadView};
 use super::sizes::{layer_bytes, type_charge};
 use super::stored::{Commit, Copies, Frozen, Horizons, Layer, Pass};
@@ -42,10 +43,9 @@ use super::visibility::{
     windows,
 };
 use super::write::earliest;
-use super::{deadlines, layers};
-use crate::key::UserKey;
+use super::{deadlines, deleted_ranges, layers};
 use crate::table::KeyRange;
-use crate::tables::{self, DESCRIPTORS, DROPPED, LAYERS, LOANS, RANGES, RETENTIONS, TAGS, TIMES};
+use crate::tables::{self, DESCRIPTORS, DROPPED, LAYERS, LOANS, RETENTIONS, TAGS, TIMES};
 use crate::transaction::hooks::{self, Event, Holds};
 
 /// The maximum number of changes that one entry trims: the planner's step, plus the rest of the
@@ -78,7 +78,9 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     };
     pass.met_staging |= layer.staging.is_some();
 
-    let deletions = RangeDeletion::all(tx, id)?;
+    let last_key = Some(&purge.to[..]).filter(|to| !to.is_empty());
+    let near_deletions = RangeDeletion::near(tx, id, &purge.from, last_key)?;
+    let deletions = RangeDeletionMap::new(&near_deletions);
     // The newest version of a key may be deleted before older ones, so the number of records is
     // no longer known.
     layer.counts.inexact |= layer.is_out_of_history();
@@ -121,15 +123,16 @@ pub fn purge(tx: &mut Transaction<'_>, purge: &Purge) -> Result<Purged, RequestE
     let has_ended =
         purge.to.is_empty() && !(pass.everything && first_to_trim(tx, id, &layer)?.is_some());
     loans::put_loans(tx, id, loans, bytes_before - layer_bytes(&layer), has_ended)?;
+    collect_range_deletions(tx, id, &mut layer, &pass, last_key, near_deletions)?;
     if !has_ended {
         pass.next_above = next_above(purge, keys.last(), pass.next_above);
         pass.next_key = purge.to.to_vec();
         layer.pass = Some(pass);
         LAYERS.put(tx, &id, &layer);
     } else if pass.everything {
-        remove_layer(tx, id, &layer, &deletions)?;
+        remove_layer(tx, id, &layer)?;
     } else {
-        end_pass(tx, id, layer, &pass, &deletions)?;
+        end_pass(tx, id, layer, &pass)?;
     }
     Ok(removed.purged(has_ended))
 }
@@ -159,7 +162,7 @@ fn decide(
     keys: &[KeyVersions],
     id: LayerId,
     layer: &Layer,
-    deletions: &[RangeDeletion],
+    deletions: &RangeDeletionMap,
     retained: Vec<Commit>,
 ) -> Result<Vec<Vec<GcDecision>>, StateError> {
     let rules = GcRules {
@@ -173,9 +176,9 @@ fn decide(
     let below = ReadView::below_layer(layer, tx.index(), BEFORE_EXPIRY);
     let mut lookup = Lookup::new(tx);
     let decisions = keys.iter().map(|key| {
-        let over_key = deletions.iter().filter(|deletion| deletion.covers(&key.key));
-        let over_key: Vec<Index> = over_key.map(|deletion| deletion.index).collect();
-        let hides_value = || Ok(lookup.find(&below, &key.key, |_, _| ())?.is_some());
+        let first_deletion = |version: &Version| deletions.first_after(&key.key, version.index);
+        let over_key: Vec<Index> = key.versions.iter().filter_map(first_deletion).collect();
+        let hides_value = || Ok(lookup.find_size(&below, &key.key)?.is_some());
         rules.decide(key, &over_key, hides_value)
     });
     decisions.collect()
@@ -323,23 +326,40 @@ fn is_newest_invisible(
     }))
 }
 
-/// Finishes a pass that has processed all keys: deletes the range deletions that no longer hide
-/// anything.
+/// Removes those of the range deletions that hide nothing, now that the pass has reached the key
+/// `reached`; None: it has passed all keys.
+fn collect_range_deletions(
+    tx: &mut Transaction<'_>,
+    id: LayerId,
+    layer: &mut Layer,
+    pass: &Pass,
+    reached: Option<&[u8]>,
+    mut deletions: Vec<RangeDeletion>,
+) -> Result<(), StateError> {
+    // Without an index there are few, and only the end of the pass removes them.
+    if deletions.is_empty() || ((reached.is_some() || pass.everything) && !is_indexed(tx, id)?) {
+        return Ok(());
+    }
+    if let Some(reached) = reached {
+        deletions.retain(|deletion| deletion.end.as_ref().is_some_and(|end| **end <= *reached));
+    }
+    if !pass.everything {
+        // No lower index can have been retained since the pass began.
+        let passed = oldest_readable(tx, id, layer)?.index.min(pass.lowest_retained);
+        deletions.retain(|deletion| layer.below.is_empty() && deletion.index <= passed);
+    }
+
+    subtract(&mut layer.stored.ranges, deletions.len() as u64)?;
+    deleted_ranges::remove(tx, id, &deletions)
+}
+
+/// Finishes a pass that has processed all keys.
 fn end_pass(
     tx: &mut Transaction<'_>,
     id: LayerId,
     mut layer: Layer,
     pass: &Pass,
-    deletions: &[RangeDeletion],
 ) -> Result<(), StateError> {
-    if layer.below.is_empty() {
-        // No lower index can have been retained since the pass began.
-        let passed = oldest_readable(tx, id, &layer)?.index.min(pass.lowest_retained);
-        for deletion in deletions.iter().filter(|deletion| deletion.index <= passed) {
-            remove_range_deletion(tx, id, deletion);
-            subtract(&mut layer.stored.ranges, 1)?;
-        }
-    }
     let stored = &mut layer.stored;
     stored.superseded += pass.deferred;
     stored.retained += pass.retained;
@@ -347,19 +367,10 @@ fn end_pass(
     layers::put_layer(tx, id, &layer)
 }
 
-fn remove_range_deletion(tx: &mut Transaction<'_>, layer: LayerId, deletion: &RangeDeletion) {
-    let key = (layer, UserKey(deletion.start.clone()), Reverse(deletion.index));
-    tx.rows.single_delete(Family::Ranges, RANGES.encode_key(&key));
-}
-
 /// Deletes the remaining rows of a layer without records.
-fn remove_layer(
-    tx: &mut Transaction<'_>,
-    id: LayerId,
-    layer: &Layer,
-    deletions: &[RangeDeletion],
-) -> Result<(), StateError> {
-    deletions.iter().for_each(|deletion| remove_range_deletion(tx, id, deletion));
+fn remove_layer(tx: &mut Transaction<'_>, id: LayerId, layer: &Layer) -> Result<(), StateError> {
+    let deletions = RangeDeletion::all(tx, id)?;
+    deleted_ranges::remove(tx, id, &deletions)?;
     upkeep::remove_expiry_index(tx, id, layer)?;
     retention::release_all(tx, id, &layer.below)?;
     let collection_id = layer.collection_id;

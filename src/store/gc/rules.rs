@@ -13,13 +13,13 @@
 
 use bytes::Bytes;
 use ratoon_api::files::ChunkRef;
-use ratoon_model::kv::View;
+use ratoon_model::kv::{Cursor, RowHead, View};
 use ratoon_model::limits::REFERENCE_COST_BYTES;
 use ratoon_model::types::{Index, RunningTime};
 
 use crate::error::StateError;
 use crate::key::{record_key, split_version};
-use crate::stored::{self, Commit, Record, Stamp};
+use crate::stored::{self, Commit, Stamp, StoredValue};
 use crate::table::KeyRange;
 use crate::visibility::Window;
 
@@ -79,32 +79,37 @@ pub fn versions<'a>(
     // The versions of a key are adjacent, and share its decoded form.
     let mut prefix = Vec::new();
     let mut key = Bytes::new();
-    range.map(view, move |row, value| {
-        let (next_prefix, index) = split_version(row)?;
+    range.map_heads(view, move |row, cursor| {
+        let (next_prefix, index) = split_version(row.key)?;
         if prefix.is_empty() || prefix != next_prefix {
-            key = record_key(row)?.0;
+            key = record_key(row.key)?.0;
             next_prefix.clone_into(&mut prefix);
         }
-        version_row(row, value, key.clone(), index)
+        version_row(row, cursor, key.clone(), index)
     })
 }
 
 fn version_row(
-    row: &[u8],
-    value: &[u8],
+    row: RowHead<'_>,
+    cursor: &dyn Cursor,
     key: Bytes,
     index: Index,
 ) -> Result<VersionRow, StateError> {
-    let (record, stamp) = stored::decode_stamped(value)?;
-    let chunks = record.references()?;
-    let row_bytes = (row.len() + value.len() + chunks.len() * REFERENCE_COST_BYTES) as u64;
-    let (value_bytes, is_tombstone, expires) = match record {
-        Record::Tombstone => (0, true, None),
-        Record::Value { expires, value, .. } => (value.len(), false, expires),
+    let head = stored::decode_head(row)?;
+    let chunks = match head.value {
+        Some(head) => StoredValue { head, cursor }.references()?,
+        None => Vec::new(),
     };
-    let bytes = (key.len() + value_bytes) as u64;
-    let type_bytes = record.type_bytes();
-    let version = Version { index, bytes, type_bytes, is_tombstone, expires, chunks, stamp };
+    let row_bytes = (row.key.len() + row.row_bytes + chunks.len() * REFERENCE_COST_BYTES) as u64;
+    let version = Version {
+        index,
+        bytes: (key.len() + head.value_bytes()) as u64,
+        type_bytes: head.value.map_or(0, |value| value.content_type.len()),
+        is_tombstone: head.value.is_none(),
+        expires: head.value.and_then(|value| value.expires),
+        chunks,
+        stamp: head.stamp,
+    };
     Ok(VersionRow { key, version, row_bytes })
 }
 

@@ -2,15 +2,16 @@
 //! space that they retain. `features/access/isolation.rs` has the rules for all that a client keeps.
 
 use ratoon_model::kv::View;
-use ratoon_model::limits::{RANGES_PER_LAYER_MAX, TEMPORARY_TAGS_OF_CLIENT_MAX};
+use ratoon_model::limits::TEMPORARY_TAGS_OF_CLIENT_MAX;
 use ratoon_model::types::{Code, CollectionId, Failure, Name};
 
 use super::retention;
 use crate::catalog;
+use crate::deleted_ranges::RangeLimits;
 use crate::error::{RequestError, StateError};
 use crate::key::Expiring;
 use crate::stored::Tag;
-use crate::tables::{DEADLINES, TAGS};
+use crate::tables::{COUNTERS, DEADLINES, TAGS};
 use crate::transaction::Transaction;
 use crate::transaction::hooks::{Features, Shortage};
 
@@ -42,7 +43,9 @@ pub fn yielding_tags(
         let needs_space = has_old_versions
             && (lacks_space
                 || features.has_shortage(view, tag.collection_id, Shortage::NearlyFull)?);
-        if needs_space || layer.stored.ranges >= RANGES_PER_LAYER_MAX / 2 {
+        if needs_space
+            || layer.stored.ranges >= RangeLimits::at(COUNTERS.read(view)?.feature_level).count / 2
+        {
             yielding.push(tag);
         }
     }

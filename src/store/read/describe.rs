@@ -13,7 +13,7 @@ use ratoon_model::types::{
 };
 
 use super::expires_unix_ms;
-use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
+use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget, Values};
 use super::read_view::ReadView;
 use crate::catalog::{self, current_name, is_tagged};
 use crate::error::{RequestError, StateError};
@@ -107,6 +107,7 @@ pub fn recount<'a>(
             time,
         );
         let mut records = MergeIterator::new(view, &read_view, &Keys::default(), false, budget)?;
+        records.values = Values::OfFiles;
 
         let mut count = 0;
         let mut bytes = 0;

@@ -21,8 +21,8 @@ use ratoon_model::types::{
     Record, Revision, RunningTime, UnixTime, validate_key,
 };
 
+use super::covers::RangeDeletion;
 use super::page_cursor::{PageCursor, invalid};
-use super::range_deletions::RangeDeletion;
 use super::read_view::{BEFORE_EXPIRY, ReadView, resolve};
 use super::sources;
 use crate::catalog;
@@ -398,9 +398,9 @@ impl HistoryReader<'_> {
             return Ok(Vec::new());
         }
         let mut seen = Vec::new();
-        for deletion in RangeDeletion::each(self.view, layer.layer) {
-            let deletion = deletion?;
-            if deletion.index <= layer.max_version && deletion.covers(&self.options.key) {
+        let key = &self.options.key;
+        for deletion in RangeDeletion::near(self.view, layer.layer, key, Some(key))? {
+            if deletion.index <= layer.max_version && deletion.covers(key) {
                 seen.push(deletion.index);
             }
         }
@@ -413,8 +413,8 @@ impl HistoryReader<'_> {
         let versions = versions_of(layer.layer, &self.options.key);
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek(&version_row(&versions, index));
-        match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, _)) => match split_version(row)?.1 {
+        match cursor.key().filter(|row| row.starts_with(&versions)) {
+            Some(row) => match split_version(row)?.1 {
                 version if Some(version) == layer.hidden => self.newest_version(layer, version - 1),
                 version => Ok(Some(version)),
             },
@@ -427,8 +427,8 @@ impl HistoryReader<'_> {
         let versions = versions_of(layer.layer, &self.options.key);
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek_for_prev(&version_row(&versions, index));
-        match cursor.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, _)) => match split_version(row)?.1 {
+        match cursor.key().filter(|row| row.starts_with(&versions)) {
+            Some(row) => match split_version(row)?.1 {
                 version if Some(version) == layer.hidden => self.oldest_version(layer, version + 1),
                 version => Ok(Some(version)),
             },

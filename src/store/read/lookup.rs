@@ -1,18 +1,19 @@
 //! Reads single keys: the nearest layer with a version of the key determines the result.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
-use ratoon_model::kv::{Cursor, View};
+use ratoon_model::kv::{Cursor, RowHead, View};
 use ratoon_model::limits::RANGE_CACHE_BYTES_MAX;
 use ratoon_model::types::{Index, LayerId, Record, RunningTime, UnixTime};
 
 use super::merge_iterator::VisibleRecord;
-use super::range_deletions::RangeDeletionMap;
+use super::range_deletions::RangeDeletions;
 use super::read_view::ReadView;
 use crate::error::StateError;
 use crate::key::{split_version, version_row, versions_of};
-use crate::stored::{IncrementId, LayerRef, Record as Row, decode_version};
+use crate::stored::{IncrementId, LayerRef, StoredValue, VersionHead, decode_head};
 use crate::visibility::{Publications, Published};
 
 /// The value of a key.
@@ -80,12 +81,17 @@ impl From<&VisibleRecord<'_>> for Value {
     }
 }
 
+/// The content type and the bytes of a value, as the `take` of a lookup.
+pub fn copied(value: StoredValue<'_>) -> Result<(String, Bytes), StateError> {
+    Ok((value.head.content_type.to_owned(), Bytes::copy_from_slice(value.bytes()?)))
+}
+
 /// Looks up any number of keys in one view.
 pub struct Lookup<'a> {
     view: &'a dyn View,
     /// A pool of cursors, which the layers use round-robin, from the lowest layer up.
     cursors: Vec<VersionCursor<'a>>,
-    deletions: BTreeMap<LayerId, RangeDeletionMap>,
+    deletions: BTreeMap<LayerId, RangeDeletions<'a>>,
     pub publications: Publications<'a>,
     /// The layers whose range deletions are never evicted.
     pinned: Vec<LayerId>,
@@ -103,13 +109,13 @@ struct VersionCursor<'a> {
 }
 
 impl VersionCursor<'_> {
-    /// The newest version of a key that a reader of the layer sees, and its row.
-    fn find(&mut self, layer: &LayerRef, key: &[u8]) -> Result<Option<(Index, &[u8])>, StateError> {
+    /// Moves to the newest version of a key that a reader of the layer sees, and returns that version.
+    fn find(&mut self, layer: &LayerRef, key: &[u8]) -> Result<Option<Index>, StateError> {
         let versions = versions_of(layer.layer, key);
         let target = version_row(&versions, layer.max_version);
         let is_near = self.target.starts_with(&versions) && self.target <= target;
         let is_too_new = |records: &dyn Cursor| {
-            records.entry().is_some_and(|(row, _)| row.starts_with(&versions) && *row < *target)
+            records.key().is_some_and(|row| row.starts_with(&versions) && *row < *target)
         };
         if is_near && is_too_new(&*self.records) {
             self.records.next();
@@ -118,16 +124,20 @@ impl VersionCursor<'_> {
             self.records.seek(&target);
         }
         self.target = target;
-        if let (Some(hidden), Some((row, _))) = (layer.hidden, self.records.entry())
+        if let (Some(hidden), Some(row)) = (layer.hidden, self.records.key())
             && *row == version_row(&versions, hidden)
         {
             self.records.next();
             self.target = version_row(&versions, hidden - 1);
         }
-        match self.records.entry().filter(|(row, _)| row.starts_with(&versions)) {
-            Some((row, value)) => Ok(Some((split_version(row)?.1, value))),
+        match self.records.key().filter(|row| row.starts_with(&versions)) {
+            Some(row) => Ok(Some(split_version(row)?.1)),
             None => Ok(self.records.status().map(|()| None)?),
         }
+    }
+
+    fn head(&self) -> Result<RowHead<'_>, StateError> {
+        self.records.head().ok_or_else(|| StateError::corrupt("a cursor lost its row"))
     }
 }
 
@@ -162,15 +172,24 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// Finds the value of `key`; `take` extracts what the caller needs from its content type and
-    /// bytes. Expired values are returned, too: they hide older ones and those in layers below.
+    /// Finds the value of `key`; `take` extracts what the caller needs from it.
+    /// Expired values are returned, too: they hide older ones and those in layers below.
     pub fn find<T>(
         &mut self,
         read_view: &ReadView,
         key: &[u8],
-        take: impl Fn(&str, &[u8]) -> T,
+        take: impl FnOnce(StoredValue<'_>) -> Result<T, StateError>,
     ) -> Result<Option<Found<T>>, StateError> {
         self.search(read_view, key, take, |lookup, layer| lookup.deleted_at(read_view, layer, key))
+    }
+
+    /// Like `find`, but takes only the length of the value, and so does not read it.
+    pub fn find_size(
+        &mut self,
+        read_view: &ReadView,
+        key: &[u8],
+    ) -> Result<Option<Found<usize>>, StateError> {
+        self.find(read_view, key, |value| Ok(value.head.length))
     }
 
     /// Like `find`, for a caller that knows the newest range deletion over the key in each layer.
@@ -179,7 +198,7 @@ impl<'a> Lookup<'a> {
         read_view: &ReadView,
         key: &[u8],
         deleted_at: impl Fn(LayerId) -> Option<Index>,
-        take: impl Fn(&str, &[u8]) -> T,
+        take: impl FnOnce(StoredValue<'_>) -> Result<T, StateError>,
     ) -> Result<Option<Found<T>>, StateError> {
         self.search(read_view, key, take, |_, layer| Ok(deleted_at(layer.layer)))
     }
@@ -188,13 +207,14 @@ impl<'a> Lookup<'a> {
         &mut self,
         read_view: &ReadView,
         key: &[u8],
-        take: impl Fn(&str, &[u8]) -> T,
+        take: impl FnOnce(StoredValue<'_>) -> Result<T, StateError>,
         deleted_at: impl Fn(&mut Self, &LayerRef) -> Result<Option<Index>, StateError>,
     ) -> Result<Option<Found<T>>, StateError> {
         for (depth, layer) in read_view.layers.iter().enumerate() {
             let deleted_at = if layer.ranges { deleted_at(self, layer)? } else { None };
             let cursor = (read_view.layers.len() - 1 - depth) % self.cursors.len();
-            let Some((version, value)) = self.cursors[cursor].find(layer, key)? else {
+            let cursor = &mut self.cursors[cursor];
+            let Some(version) = cursor.find(layer, key)? else {
                 match deleted_at {
                     Some(_) => return Ok(None),
                     None => continue,
@@ -204,17 +224,16 @@ impl<'a> Lookup<'a> {
             if deleted_at.is_some_and(|index| index > version) {
                 return Ok(None);
             }
-            let (Row::Value { expires, content_type, value }, stamp, increment) =
-                decode_version(value)?
+            let VersionHead { value: Some(head), stamp, increment } = decode_head(cursor.head()?)?
             else {
                 return Ok(None);
             };
 
             let nearer = read_view.layers[..depth].iter().map(|nearer| nearer.layer);
             let published = self.publications.of_row(nearer, layer.layer, version, stamp)?;
-            let expires = layer.shifted(expires);
+            let expires = layer.shifted(head.expires);
             let is_expired = expires.is_some_and(|deadline| read_view.has_expired(deadline));
-            let taken = take(content_type, value);
+            let taken = take(StoredValue { head, cursor: &*cursor.records })?;
             return Ok(Some(Found {
                 version,
                 published,
@@ -230,8 +249,7 @@ impl<'a> Lookup<'a> {
 
     /// The value of a key, unless it has expired.
     pub fn value(&mut self, read_view: &ReadView, key: &[u8]) -> Result<Option<Value>, StateError> {
-        let take = |kind: &str, value: &[u8]| (kind.to_owned(), Bytes::copy_from_slice(value));
-        let found = self.find(read_view, key, take)?.filter(|found| !found.is_expired);
+        let found = self.find(read_view, key, copied)?.filter(|found| !found.is_expired);
         let Some(Found { version, published, expires, increment, taken, .. }) = found else {
             return Ok(None);
         };
@@ -245,8 +263,10 @@ impl<'a> Lookup<'a> {
         read_view: &ReadView,
         key: &[u8],
     ) -> Result<Option<(Index, u64)>, StateError> {
-        let found = self.cursors[0].find(&read_view.layers[0], key)?;
-        Ok(found.map(|(version, value)| (version, value.len() as u64)))
+        let Some(version) = self.cursors[0].find(&read_view.layers[0], key)? else {
+            return Ok(None);
+        };
+        Ok(Some((version, self.cursors[0].head()?.row_bytes as u64)))
     }
 
     fn deleted_at(
@@ -255,16 +275,20 @@ impl<'a> Lookup<'a> {
         layer: &LayerRef,
         key: &[u8],
     ) -> Result<Option<Index>, StateError> {
-        if !self.deletions.contains_key(&layer.layer) {
-            if self.cached_bytes > RANGE_CACHE_BYTES_MAX {
-                self.evict_all_but(read_view);
-            }
-            let map = RangeDeletionMap::of(self.view, layer)?;
-            self.cached_bytes += map.cost_bytes;
-            self.range_bytes += map.cost_bytes;
-            self.deletions.insert(layer.layer, map);
+        if self.cached_bytes > RANGE_CACHE_BYTES_MAX && !self.deletions.contains_key(&layer.layer) {
+            self.evict_all_but(read_view);
         }
-        Ok(self.deletions[&layer.layer].over(key, layer.max_version))
+        let (counted_bytes, deletions) = match self.deletions.entry(layer.layer) {
+            Entry::Occupied(known) => (known.get().cost_bytes, known.into_mut()),
+            Entry::Vacant(unknown) => {
+                (0, unknown.insert(RangeDeletions::of(self.view, layer.layer)?))
+            }
+        };
+
+        let index = deletions.over(key, layer.max_version)?;
+        self.cached_bytes += deletions.cost_bytes - counted_bytes;
+        self.range_bytes += deletions.cost_bytes - counted_bytes;
+        Ok(index)
     }
 
     /// Evicts cached range deletions. The range deletions of the layers in use stay whatever their

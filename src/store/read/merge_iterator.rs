@@ -10,17 +10,18 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use ratoon_api::files::{FILE_TYPE, File};
-use ratoon_model::kv::{Cursor, Family, VERSION_BYTES, View};
+use ratoon_model::empty_ranges::Deadlines;
+use ratoon_model::kv::{Cursor, Family, RowHead, VERSION_BYTES, View};
 use ratoon_model::limits::{GARBAGE_STEP_BYTES_MAX, GARBAGE_STEP_ROWS_MAX, VERSION_STEPS_MAX};
 use ratoon_model::types::{Index, LayerId, RunningTime};
 
-use super::range_deletions::RangeDeletionMap;
+use super::range_deletions::RangeDeletions;
 use super::read_view::ReadView;
 use crate::error::StateError;
 use crate::key::{
     after_prefix, keys_with_prefix, record_key, split_version, version_row, versions_of,
 };
-use crate::stored::{self, IncrementId, LayerRef, Record as Row};
+use crate::stored::{self, IncrementId, LayerRef, StoredValue, VersionHead};
 use crate::visibility::{Publications, Published};
 
 /// Length of the layer id at the beginning of a row's key.
@@ -40,6 +41,12 @@ impl ScanBudget {
     pub fn add(&mut self, row: &[u8], value: &[u8]) {
         self.rows += 1;
         self.bytes += (row.len() + value.len()) as u64;
+    }
+
+    fn add_row(&mut self, row: RowHead<'_>, values: Values) {
+        let bytes = if values == Values::All { row.row_bytes } else { row.bytes.len() };
+        self.rows += 1;
+        self.bytes += (row.key.len() + bytes) as u64;
     }
 
     /// The budget of one log entry of background work. `rows` of 0 asks for the maximum.
@@ -74,6 +81,12 @@ pub struct Keys {
 }
 
 impl Keys {
+    pub const NONE: Keys = Keys {
+        prefix: Bytes::new(),
+        start: Bytes::from_static(&[0]),
+        end: Bytes::from_static(&[0]),
+    };
+
     /// Start and end of their rows in one layer.
     fn rows(&self, layer: LayerId) -> (Vec<u8>, Vec<u8>) {
         let mut start = keys_with_prefix(layer, &self.prefix);
@@ -94,6 +107,15 @@ impl Keys {
     }
 }
 
+/// The values that an iterator reads. The records of the others have an empty `value`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Values {
+    /// Only with this choice is the spent budget the same on all replicas.
+    All,
+    OfFiles,
+    None,
+}
+
 #[derive(PartialEq, Eq, Debug)]
 pub struct VisibleRecord<'a> {
     pub key: Bytes,
@@ -105,12 +127,14 @@ pub struct VisibleRecord<'a> {
     /// MIME type; may be empty.
     pub content_type: &'a str,
     pub value: &'a [u8],
+    /// The length of the value, even if that was not read.
+    pub value_bytes: usize,
     pub increment: Option<IncrementId>,
 }
 
 impl VisibleRecord<'_> {
     pub fn bytes(&self) -> u64 {
-        (self.key.len() + self.value.len()) as u64
+        (self.key.len() + self.value_bytes) as u64
     }
 
     /// Like `bytes`, with the size of a file instead of its value.
@@ -141,12 +165,16 @@ pub struct MergeIterator<'a> {
     /// The layer of the record that was returned last.
     current: Option<usize>,
     pub spent: ScanBudget,
-    budget: ScanBudget,
+    pub(super) budget: ScanBudget,
+    pub values: Values,
+    /// The deadlines of the expired records that it has passed.
+    pub(super) expired: Deadlines,
     /// The first key that was read, escaped as in rows.
     first_key: Option<Vec<u8>>,
 }
 
-enum Position {
+#[derive(Clone, Copy)]
+pub(super) enum Position {
     /// Positioned on a visible record of this layer.
     Visible(usize),
     End,
@@ -171,45 +199,81 @@ impl<'a> MergeIterator<'a> {
             current: None,
             spent: ScanBudget::default(),
             budget,
+            values: Values::All,
+            expired: Deadlines::default(),
             first_key: None,
         })
     }
 
-    /// What it cost to create the iterator, which `spent` does not include.
+    /// The cost of the range deletions that it has read, which `spent` does not include.
     pub fn setup_bytes(&self) -> u64 {
-        self.layers.iter().map(|layer| layer.deletions.cost_bytes).sum()
+        self.layers
+            .iter()
+            .flat_map(|layer| &layer.deletions)
+            .map(|deletions| deletions.cost_bytes)
+            .sum()
     }
 
     /// The next visible record.
     #[allow(clippy::should_implement_trait, reason = "its records borrow from it")]
     pub fn next(&mut self) -> Result<Next<'_>, StateError> {
-        if let Some(current) = self.current.take() {
-            self.leave_key(current)?;
-        }
-        match self.advance()? {
+        match self.step()? {
             Position::End => Ok(Next::End),
-            Position::Paused => Ok(Next::Paused(self.resume_key()?)),
-            Position::Visible(layer) => {
-                self.current = Some(layer);
-                Ok(Next::Record(self.record(layer)?))
-            }
+            Position::Paused => Ok(Next::Paused(self.current_key()?)),
+            Position::Visible(layer) => Ok(Next::Record(self.record(layer)?)),
         }
     }
 
+    /// Like `next`, but only moves. After a pause, it continues if the budget has been raised.
+    pub(super) fn step(&mut self) -> Result<Position, StateError> {
+        if let Some(current) = self.current.take() {
+            self.leave_key(current)?;
+        }
+        let position = self.advance()?;
+        if let Position::Visible(layer) = position {
+            self.current = Some(layer);
+        }
+        Ok(position)
+    }
+
+    /// Begins again, with narrower bounds.
+    pub(super) fn restart(&mut self, keys: &Keys) -> Result<(), StateError> {
+        self.current = None;
+        self.layers.iter_mut().try_for_each(|layer| layer.restart(keys, self.backward))
+    }
+
     /// The current version of a layer, which must be a value.
-    fn record(&mut self, depth: usize) -> Result<VisibleRecord<'_>, StateError> {
+    pub(super) fn record(&mut self, depth: usize) -> Result<VisibleRecord<'_>, StateError> {
         let current = &self.layers[depth];
-        let (row, value) = current.entry()?;
-        let (key, version) = record_key(row)?;
-        let (Row::Value { expires, content_type, value }, stamp, increment) =
-            stored::decode_version(value)?
-        else {
+        let row = current.head()?;
+        let (key, version) = record_key(row.key)?;
+        let VersionHead { value: Some(head), stamp, increment } = stored::decode_head(row)? else {
             return Err(StateError::corrupt("a value became a tombstone"));
         };
-        let expires = current.layer.shifted(expires);
+        let expires = current.layer.shifted(head.expires);
         let nearer = self.layers[..depth].iter().map(|nearer| nearer.layer.layer);
         let published = self.publications.of_row(nearer, current.layer.layer, version, stamp)?;
-        Ok(VisibleRecord { key, version, published, expires, content_type, value, increment })
+
+        let content_type = head.content_type;
+        let is_wanted_file = self.values == Values::OfFiles && content_type == FILE_TYPE;
+        let mut value = &[][..];
+        if self.values == Values::All || is_wanted_file {
+            value = StoredValue { head, cursor: &*current.cursor }.bytes()?;
+        }
+        if is_wanted_file {
+            self.spent.bytes += (row.row_bytes - row.bytes.len()) as u64;
+        }
+        let value_bytes = head.length;
+        Ok(VisibleRecord {
+            key,
+            version,
+            published,
+            expires,
+            content_type,
+            value,
+            value_bytes,
+            increment,
+        })
     }
 
     /// Moves to the first visible record at or after the current key.
@@ -240,7 +304,7 @@ impl<'a> MergeIterator<'a> {
                 Some(_) => {}
                 None => self.first_key = layer.key().map(<[u8]>::to_vec),
             }
-            self.layers[next].read_row(self.backward, &mut self.spent)?;
+            self.layers[next].read_row(self.backward, self.values, &mut self.spent)?;
         }
     }
 
@@ -248,24 +312,26 @@ impl<'a> MergeIterator<'a> {
     /// this layer nor any of a nearer layer covers its key.
     fn is_visible(&mut self, depth: usize) -> Result<bool, StateError> {
         let layer = &self.layers[depth];
-        let (row, value) = layer.entry()?;
-        let Row::Value { expires, .. } = stored::decode_record(value)? else {
-            return Ok(false);
-        };
-        let expires = layer.layer.shifted(expires);
-        if expires.is_some_and(|deadline| self.read_view.has_expired(deadline)) {
+        let row = layer.head()?;
+        let Some(value) = stored::decode_head(row)?.value else { return Ok(false) };
+        if let Some(deadline) = layer.layer.shifted(value.expires)
+            && self.read_view.has_expired(deadline)
+        {
+            self.expired.add(deadline);
             return Ok(false);
         }
-        if self.layers[..=depth].iter().all(|layer| layer.deletions.is_empty()) {
+        if self.layers[..=depth].iter().all(|layer| layer.deletions.is_none()) {
             return Ok(true);
         }
-        let (key, version) = record_key(row)?;
+
         // A range deletion in a nearer layer hides every version of this one.
-        if self.layers[..depth].iter().any(|nearer| nearer.deleted_at(&key).is_some()) {
-            return Ok(false);
+        let (key, version) = record_key(row.key)?;
+        for nearer in &mut self.layers[..depth] {
+            if nearer.deleted_at(&key)?.is_some() {
+                return Ok(false);
+            }
         }
-        let deleted_at = self.layers[depth].deleted_at(&key);
-        Ok(deleted_at.is_none_or(|index| index <= version))
+        Ok(self.layers[depth].deleted_at(&key)?.is_none_or(|index| index <= version))
     }
 
     /// The layer with the next key; if there are several, the nearest.
@@ -289,13 +355,14 @@ impl<'a> MergeIterator<'a> {
         let Some((current, after)) = rest.split_first_mut() else { return Ok(()) };
         for other in before.iter_mut().chain(after) {
             if other.key().is_some() && other.key() == current.key() {
-                other.leave_key(self.backward, &mut self.spent)?;
+                other.leave_key(self.backward, self.values, &mut self.spent)?;
             }
         }
-        current.leave_key(self.backward, &mut self.spent)
+        current.leave_key(self.backward, self.values, &mut self.spent)
     }
 
-    fn resume_key(&self) -> Result<Bytes, StateError> {
+    /// The key of the current record, or the one at which the iterator has paused.
+    pub(super) fn current_key(&self) -> Result<Bytes, StateError> {
         let rows = self.layers.iter().filter_map(LayerIterator::row);
         let keys = rows.map(|row| record_key(row).map(|(key, _)| key));
         let keys = keys.collect::<Result<Vec<_>, _>>()?.into_iter();
@@ -309,7 +376,8 @@ impl<'a> MergeIterator<'a> {
 struct LayerIterator<'a> {
     cursor: Box<dyn Cursor + 'a>,
     layer: LayerRef,
-    deletions: RangeDeletionMap,
+    /// None if the readers of the layer see no range deletion.
+    deletions: Option<RangeDeletions<'a>>,
     start: Vec<u8>,
     /// Row after the last.
     end: Vec<u8>,
@@ -326,35 +394,48 @@ impl<'a> LayerIterator<'a> {
         keys: &Keys,
         backward: bool,
     ) -> Result<Self, StateError> {
-        let (start, end) = keys.rows(layer.layer);
-        let deletions = RangeDeletionMap::of(view, &layer)?;
-        let mut cursor = view.cursor(Family::Records);
-        if backward {
-            // No row equals `end`, which has no version.
-            cursor.seek_for_prev(&end);
+        let cursor = if backward {
+            view.cursor(Family::Records)
         } else {
-            cursor.seek(&start);
-        }
-        cursor.status()?;
-        Ok(LayerIterator {
+            view.cursor_before(Family::Records, &keys.rows(layer.layer).1)
+        };
+        let mut iterator = LayerIterator {
             cursor,
             layer,
-            deletions,
-            start,
-            end,
+            deletions: layer.ranges.then(|| RangeDeletions::of(view, layer.layer)).transpose()?,
+            start: Vec::new(),
+            end: Vec::new(),
             is_positioned: false,
             versions: Vec::new(),
-        })
+        };
+        iterator.restart(keys, backward)?;
+        Ok(iterator)
+    }
+
+    fn restart(&mut self, keys: &Keys, backward: bool) -> Result<(), StateError> {
+        (self.start, self.end) = keys.rows(self.layer.layer);
+        self.is_positioned = false;
+        if self.start >= self.end {
+            return Ok(());
+        }
+        if backward {
+            // No row equals `end`, which has no version.
+            self.cursor.seek_for_prev(&self.end);
+        } else {
+            self.cursor.seek(&self.start);
+        }
+        Ok(self.cursor.status()?)
     }
 
     /// The newest range deletion over a key that readers of the layer see.
-    fn deleted_at(&self, key: &[u8]) -> Option<Index> {
-        self.deletions.over(key, self.layer.max_version)
+    fn deleted_at(&mut self, key: &[u8]) -> Result<Option<Index>, StateError> {
+        let Some(deletions) = &mut self.deletions else { return Ok(None) };
+        deletions.over(key, self.layer.max_version)
     }
 
     /// The current row, if it is within bounds.
     fn row(&self) -> Option<&[u8]> {
-        let (row, _) = self.cursor.entry()?;
+        let row = self.cursor.key()?;
         (row >= self.start.as_slice() && row < self.end.as_slice()).then_some(row)
     }
 
@@ -364,8 +445,8 @@ impl<'a> LayerIterator<'a> {
         row.get(LAYER_BYTES..row.len().checked_sub(VERSION_BYTES)?)
     }
 
-    fn entry(&self) -> Result<(&[u8], &[u8]), StateError> {
-        self.cursor.entry().ok_or_else(|| StateError::corrupt("a cursor lost its row"))
+    fn head(&self) -> Result<RowHead<'_>, StateError> {
+        self.cursor.head().ok_or_else(|| StateError::corrupt("a cursor lost its row"))
     }
 
     fn check_end(&mut self) -> Result<(), StateError> {
@@ -378,14 +459,19 @@ impl<'a> LayerIterator<'a> {
 
     /// Reads the current row: stops if it is the relevant version of its key, or moves towards that
     /// version.
-    fn read_row(&mut self, backward: bool, spent: &mut ScanBudget) -> Result<(), StateError> {
-        let (row, value) = self.entry()?;
-        let (_, version) = split_version(row)?;
-        spent.add(row, value);
+    fn read_row(
+        &mut self,
+        backward: bool,
+        values: Values,
+        spent: &mut ScanBudget,
+    ) -> Result<(), StateError> {
+        let row = self.head()?;
+        let (_, version) = split_version(row.key)?;
+        spent.add_row(row, values);
         if backward {
             self.seek_newest_version()
         } else if version > self.layer.max_version {
-            self.skip_newer_versions(spent)
+            self.skip_newer_versions(values, spent)
         } else if Some(version) == self.layer.hidden {
             self.cursor.next();
             Ok(())
@@ -399,13 +485,13 @@ impl<'a> LayerIterator<'a> {
     fn seek_newest_version(&mut self) -> Result<(), StateError> {
         self.remember_record()?;
         self.cursor.seek(&version_row(&self.versions, self.layer.max_version));
-        if let (Some(hidden), Some((row, _))) = (self.layer.hidden, self.cursor.entry())
+        if let (Some(hidden), Some(row)) = (self.layer.hidden, self.cursor.key())
             && *row == version_row(&self.versions, hidden)
         {
             self.cursor.next();
         }
-        match self.cursor.entry() {
-            Some((row, _)) if row.starts_with(&self.versions) => self.is_positioned = true,
+        match self.cursor.key() {
+            Some(row) if row.starts_with(&self.versions) => self.is_positioned = true,
             _ => {
                 self.cursor.status()?;
                 self.cursor.seek_for_prev(&self.versions);
@@ -415,12 +501,17 @@ impl<'a> LayerIterator<'a> {
     }
 
     /// Moves past all versions of the current record.
-    fn leave_key(&mut self, backward: bool, spent: &mut ScanBudget) -> Result<(), StateError> {
+    fn leave_key(
+        &mut self,
+        backward: bool,
+        values: Values,
+        spent: &mut ScanBudget,
+    ) -> Result<(), StateError> {
         self.is_positioned = false;
         self.remember_record()?;
         if backward {
             self.cursor.seek_for_prev(&self.versions);
-        } else if !self.step_over(|_| true, spent)? {
+        } else if !self.step_over(|_| true, values, spent)? {
             // No entry has index 0, so this is after all versions.
             self.cursor.seek(&version_row(&self.versions, 0));
         }
@@ -428,17 +519,21 @@ impl<'a> LayerIterator<'a> {
     }
 
     /// Moves past the versions of the current record that are newer than the layer's maximum.
-    fn skip_newer_versions(&mut self, spent: &mut ScanBudget) -> Result<(), StateError> {
+    fn skip_newer_versions(
+        &mut self,
+        values: Values,
+        spent: &mut ScanBudget,
+    ) -> Result<(), StateError> {
         self.remember_record()?;
         let max_version = self.layer.max_version;
-        if !self.step_over(|version| version > max_version, spent)? {
+        if !self.step_over(|version| version > max_version, values, spent)? {
             self.cursor.seek(&version_row(&self.versions, max_version));
         }
         Ok(())
     }
 
     fn remember_record(&mut self) -> Result<(), StateError> {
-        let Some((row, _)) = self.cursor.entry() else {
+        let Some(row) = self.cursor.key() else {
             return Ok(self.cursor.status()?);
         };
         let (versions, _) = split_version(row)?;
@@ -451,19 +546,20 @@ impl<'a> LayerIterator<'a> {
     fn step_over(
         &mut self,
         skip: impl Fn(Index) -> bool,
+        values: Values,
         spent: &mut ScanBudget,
     ) -> Result<bool, StateError> {
         for _ in 0..VERSION_STEPS_MAX {
             self.cursor.next();
-            let Some((row, value)) = self.cursor.entry() else {
+            let Some(row) = self.cursor.head() else {
                 self.cursor.status()?;
                 return Ok(true);
             };
-            let (versions, version) = split_version(row)?;
+            let (versions, version) = split_version(row.key)?;
             if versions != self.versions || !skip(version) {
                 return Ok(true);
             }
-            spent.add(row, value);
+            spent.add_row(row, values);
         }
         Ok(false)
     }

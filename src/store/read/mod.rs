@@ -3,6 +3,8 @@
 //! A view shows the state at one applied index.
 
 pub mod contacts;
+pub mod covers;
+pub mod deletion_map;
 pub mod describe;
 mod freshness;
 pub mod hiding;
@@ -16,6 +18,7 @@ pub mod page_cursor;
 pub mod range_deletions;
 pub mod read_view;
 mod scan;
+mod shortcuts;
 mod sources;
 
 use std::cell::Cell;
@@ -46,6 +49,7 @@ use crate::tables::{
 
 pub use super::catalog::{require_namespace, scope_id};
 
+pub use covers::ROW_COST_BYTES;
 pub use describe::{
     collection_of, describe, details, has_tags, list_collections, list_tags, list_tags_up_to,
     recount,
@@ -53,7 +57,6 @@ pub use describe::{
 pub use history::history;
 pub use merge_iterator::ScanBudget;
 pub use modified::{modified_at, published_at};
-pub use range_deletions::ROW_COST_BYTES;
 pub use scan::scan;
 pub use sources::{view_at, view_for};
 
@@ -204,7 +207,9 @@ fn find_in(
     take: impl Fn(&[u8]) -> Bytes,
 ) -> Result<Option<Found<(String, Bytes)>>, RequestError> {
     validate_key(key)?;
-    Ok(lookup.find(read_view, key, |content_type, value| (content_type.to_owned(), take(value)))?)
+    Ok(lookup.find(read_view, key, |value| {
+        Ok((value.head.content_type.to_owned(), take(value.bytes()?)))
+    })?)
 }
 
 /// The record of a key, unless it has expired.
@@ -275,10 +280,10 @@ pub fn hidden_until(
     Ok(if read_at == read_view.time { UnixTime::ZERO } else { read_at.unix })
 }
 
-fn record_of(visible: VisibleRecord<'_>, read_view: &ReadView, without_value: bool) -> Record {
+fn record_of(visible: VisibleRecord<'_>, read_view: &ReadView) -> Record {
     Record {
         key: visible.key,
-        value: if without_value { Bytes::new() } else { Bytes::copy_from_slice(visible.value) },
+        value: Bytes::copy_from_slice(visible.value),
         version: visible.published.index,
         content_type: visible.content_type.to_owned(),
         expires_unix_ms: visible.expires.map(|deadline| read_view.expires_at(deadline).as_millis()),

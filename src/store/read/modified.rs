@@ -55,6 +55,6 @@ fn stamped_at<'a>(
     };
     let layers = layers.map(up_to_record).collect();
     let read_view = ReadView { index: record.version, time: BEFORE_EXPIRY, layers, hiding: None };
-    let found = Lookup::new(view).find(&read_view, &record.key, |_, _| ())?;
+    let found = Lookup::new(view).find_size(&read_view, &record.key)?;
     Ok(found.map(|found| found.published.unix_time))
 }

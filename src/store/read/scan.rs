@@ -11,9 +11,10 @@ use ratoon_model::types::{
     Capability, CollectionName, RunningTime, ScanOptions, ScanPage, ScanShow,
 };
 
-use super::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
+use super::merge_iterator::{Keys, Next, ScanBudget, Values};
 use super::page_cursor::{PageCursor, invalid, split_lead, with_lead};
 use super::read_view::{ReadView, read_view_at, resolve};
+use super::shortcuts::{ShortcutScan, successor};
 use super::{feature_level, record_of};
 use crate::catalog;
 use crate::error::{RequestError, StateError};
@@ -56,7 +57,7 @@ pub fn scan(
     };
 
     let budget = ScanBudget { rows: SCAN_PAGE_ROWS_MAX, bytes: SCAN_PAGE_READ_BYTES_MAX };
-    let mut records = MergeIterator::new(view, &read_view, &keys, options.reverse, budget)?;
+    let mut records = ShortcutScan::new(view, &read_view, keys, options.reverse, budget)?;
     let mut page = ScanPage { index: read_view.index, ..ScanPage::default() };
     if let Some(key) = fill(&mut records, &read_view, options, &mut page)? {
         page.cursor = PageCursor { collection_id, position: read_view.index, key }.encode();
@@ -70,14 +71,9 @@ pub fn scan(
     Ok(page)
 }
 
-/// The next possible key after `key`.
-fn successor(key: &Bytes) -> Bytes {
-    [key, &[0][..]].concat().into()
-}
-
 /// Reads one page; returns the first key of the next one.
 fn fill(
-    records: &mut MergeIterator<'_>,
+    records: &mut ShortcutScan<'_>,
     read_view: &ReadView,
     options: &ScanOptions,
     page: &mut ScanPage,
@@ -89,7 +85,14 @@ fn fill(
 
     let mut bytes = 0;
     loop {
-        let visible = match records.next()? {
+        // After the last record of the page, only the next key is needed.
+        let values = match options.show {
+            ScanShow::Count => Values::OfFiles,
+            ScanShow::Keys => Values::None,
+            _ if page.records.len() >= records_max => Values::None,
+            _ => Values::All,
+        };
+        let visible = match records.next(values)? {
             Next::Record(visible) => visible,
             Next::Paused(key) => return Ok(Some(key)),
             Next::End => return Ok(None),
@@ -103,7 +106,7 @@ fn fill(
             continue;
         }
 
-        let record = record_of(visible, read_view, options.show == ScanShow::Keys);
+        let record = record_of(visible, read_view);
         let size = record.key.len() + record.value.len() + record.content_type.len();
         let is_full = page.records.len() >= records_max || bytes + size > SCAN_PAGE_BYTES_MAX;
         if is_full && !page.records.is_empty() {

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ratoon_model::empty_ranges::EmptyRanges;
 use ratoon_model::kv::{Cursor, Family, KvError, View};
 use ratoon_model::types::{
     Code, CollectionId, CollectionName, Failure, Index, Permission, RegisteredClient, UnixTime,
@@ -79,7 +80,7 @@ pub(super) fn lowest_version(
             let layers = layers.iter().map(up_to_clone).collect();
             let first_content =
                 ReadView { index, time: descriptor.created.time, layers, hiding: None };
-            let found = Lookup::new(view).find(&first_content, key, |_, _| ())?;
+            let found = Lookup::new(view).find_size(&first_content, key)?;
             return Ok(found.filter(|it| !it.is_expired).map_or(index + 1, |it| it.version));
         }
         let source = catalog::descriptor_at(view, origin.collection_id, Index::MAX)?;
@@ -111,6 +112,10 @@ impl View for ClientView {
 
     fn version_cursor<'a>(&'a self) -> Box<dyn Cursor + 'a> {
         self.view.version_cursor()
+    }
+
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        self.view.empty_ranges()
     }
 
     fn stored_bytes(&self, family: Family, start: &[u8], end: &[u8]) -> Result<u64, KvError> {

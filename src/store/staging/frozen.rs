@@ -181,7 +181,7 @@ pub fn delete_expired_ahead(
         }
 
         // The row of the expiry index may belong to a version that was replaced since.
-        let found = lookup.find(&watermark, &row.key, |_, value| value.len())?;
+        let found = lookup.find_size(&watermark, &row.key)?;
         let bytes = row.key.len() + found.as_ref().map_or(0, |found| found.taken);
         budget = budget.minus(ScanBudget { rows: 1, bytes: bytes as u64 });
         if found.is_some_and(|found| found.is_expired) {

@@ -126,7 +126,7 @@ pub fn staged_row(
     };
     let before = ReadView::of_layer(id, layer, version - 1, BEFORE_EXPIRY);
     let mut lookup = Lookup::new(tx);
-    let replaced = lookup.find(&before, key, |_, value| value.len())?;
+    let replaced = lookup.find_size(&before, key)?;
     let range_bytes = tx.count_metadata(lookup.range_bytes) as usize;
     Ok(Some(StagedRow { value_bytes, replaced_bytes: replaced.map(|old| old.taken), range_bytes }))
 }

@@ -76,6 +76,7 @@ pub struct Gap {
 /// The feature level, and numbers that would otherwise have to be counted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
 pub struct Counters {
+    /// It must stay the first field, because the storage reads it, too.
     pub feature_level: u32,
     pub namespaces: u64,
     /// The number of collections, not counting dropped ones.

@@ -236,3 +236,20 @@ pub struct RangeEnd {
     /// The exclusive end of the deleted range; None: no upper bound.
     pub key: Option<Vec<u8>>,
 }
+
+/// Keys over which the same range tombstone is the newest; layer and start are the key.
+#[derive(Clone, PartialEq, Eq, Debug, Encode, BorrowDecode)]
+pub struct Cover {
+    /// The exclusive end; None: no upper bound.
+    pub end: Option<Vec<u8>>,
+    /// The index of that tombstone.
+    pub newest: u64,
+    /// No tombstone over these keys starts before this key.
+    pub reach: Vec<u8>,
+}
+
+/// The total size of the start and end keys of a layer's range tombstones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Encode, BorrowDecode)]
+pub struct RangeBounds {
+    pub bytes: u64,
+}

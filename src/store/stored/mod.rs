@@ -15,6 +15,7 @@ mod visibility;
 
 use bincode::{BorrowDecode, Encode};
 use ratoon_model::codec::DecodeError;
+use ratoon_model::codec::versions::{INCREMENTED_FORMAT, STAMPED_FORMAT};
 
 pub use ratoon_model::codec::rows::{
     Applied, ClockSteps, Node, OwnedRow, Row, UnconfirmedStep, decode, encode,
@@ -52,12 +53,14 @@ ratoon_model::formats! {
     AuditShare = "audit share row", 1;
     Session = "session row", 2;
     UsedKey = "idempotency key row", 1;
-    StampedRecord<'_> = "record row", 3;
-    IncrementedRecord<'_> = "record row", 4;
+    StampedRecord<'_> = "record row", STAMPED_FORMAT;
+    IncrementedRecord<'_> = "record row", INCREMENTED_FORMAT;
     Publication = "publication row", 1;
     Arrival = "arrival row", 1;
     ChangeGroup<'_> = "change row", 2;
     RangeEnd = "range row", 1;
+    Cover = "cover row", 1;
+    RangeBounds = "range bounds row", 1;
     Watermark = "watermark row", 1;
     CollectionEvent = "event row", 2;
     Deadline = "deadline row", 1;

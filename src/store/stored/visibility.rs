@@ -1,11 +1,12 @@
 //! Rows that say when records became visible. See `store/visibility`.
 
 use bincode::{BorrowDecode, Encode};
-use ratoon_api::files::{ChunkRef, chunks_of};
-use ratoon_model::kv::Family;
+use ratoon_api::files::{ChunkRef, FILE_TYPE, chunks_of};
+pub use ratoon_model::codec::versions::{IncrementId, Stamp, ValueHead, VersionHead, Visible};
+use ratoon_model::kv::{Cursor, Family, RowHead};
 use ratoon_model::types::UnixTime;
 
-use super::{Record, Row, decode, encode};
+use super::{Record, encode};
 use crate::error::StateError;
 
 /// A version of a record with its stamp, which says when it became visible. The stamp comes first,
@@ -22,33 +23,6 @@ pub struct StampedRecord<'a> {
 pub struct IncrementedRecord<'a> {
     pub increment: IncrementId,
     pub stamped: StampedRecord<'a>,
-}
-
-/// Identifies one increment. It stays with the value wherever a merge or a materialization copies
-/// that, so a merge can tell the same increment from another one with an equal result.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct IncrementId {
-    pub index: u64,
-    /// The position of the write in its batch, which may write to a clone and to its source.
-    pub position: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub struct Stamp {
-    pub visible: Visible,
-    /// The modification time. For a staged row, it is only a lower bound.
-    pub unix_time: UnixTime,
-}
-
-/// The index at which a row becomes visible.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, BorrowDecode)]
-pub enum Visible {
-    /// The row is visible from the version under which it is stored.
-    AtOnce,
-    /// The row is visible from the index of its layer's `Publication` with this id. If there is no
-    /// such publication, this means the same as `AtOnce`.
-    With(u64),
-    From(u64),
 }
 
 /// The rows that one large write has staged; layer and id are the key.
@@ -89,20 +63,41 @@ pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, StateError> {
 }
 
 pub fn decode_stamped(bytes: &[u8]) -> Result<(Record<'_>, Stamp), StateError> {
-    let (record, stamp, _) = decode_version(bytes)?;
-    Ok((record, stamp))
+    let head = decode_head(RowHead::whole(&[], bytes))?;
+    let Some(ValueHead { expires, content_type, length }) = head.value else {
+        return Ok((Record::Tombstone, head.stamp));
+    };
+    let value = &bytes[bytes.len() - length..];
+    Ok((Record::Value { expires, content_type, value }, head.stamp))
 }
 
-pub fn decode_version(
-    bytes: &[u8],
-) -> Result<(Record<'_>, Stamp, Option<IncrementId>), StateError> {
-    let corrupt = |error| StateError::row(Family::Records, error);
-    if bytes.first() == Some(&IncrementedRecord::FORMAT) {
-        let IncrementedRecord { increment, stamped } = decode(bytes).map_err(corrupt)?;
-        return Ok((stamped.record, stamped.stamp, Some(increment)));
+pub fn decode_head(row: RowHead<'_>) -> Result<VersionHead<'_>, StateError> {
+    VersionHead::decode(row.bytes, row.row_bytes)
+        .map_err(|error| StateError::row(Family::Records, error))
+}
+
+/// The value of the version at a cursor. Its content is read only on demand.
+#[derive(Clone, Copy)]
+pub struct StoredValue<'a> {
+    pub head: ValueHead<'a>,
+    pub cursor: &'a dyn Cursor,
+}
+
+impl<'a> StoredValue<'a> {
+    pub fn bytes(self) -> Result<&'a [u8], StateError> {
+        let (_, row) = self.cursor.require_entry()?;
+        let start = row.len().checked_sub(self.head.length);
+        Ok(&row
+            [start.ok_or_else(|| StateError::corrupt("a record is shorter than its value"))?..])
     }
-    let StampedRecord { stamp, record } = decode(bytes).map_err(corrupt)?;
-    Ok((record, stamp, None))
+
+    /// The chunks that it references. Only the value of a file is read for that.
+    pub fn references(self) -> Result<Vec<ChunkRef>, StateError> {
+        if self.head.content_type != FILE_TYPE {
+            return Ok(Vec::new());
+        }
+        chunks_of(FILE_TYPE, self.bytes()?).map_err(|failure| StateError::corrupt(failure.message))
+    }
 }
 
 impl Record<'_> {

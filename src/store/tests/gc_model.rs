@@ -11,8 +11,8 @@ use proptest::prelude::*;
 use ratoon_model::kv::Family;
 use ratoon_store::gc::rules::{Version, versions};
 use ratoon_store::key::RetainedBy;
+use ratoon_store::read::covers::RangeDeletion;
 use ratoon_store::read::lookup::Lookup;
-use ratoon_store::read::range_deletions::RangeDeletion;
 use ratoon_store::read::read_view::{BEFORE_EXPIRY, ReadView};
 use ratoon_store::stored::{Commit, Layer};
 use ratoon_store::tables::{self, LAYERS, RETENTIONS, TAGS};
@@ -219,7 +219,7 @@ fn versions_in(replica: &Replica, layer: LayerId) -> Versions {
 /// Whether a replica has a value of a key below a layer, expired or not.
 fn has_below(replica: &Replica, layer: &Layer, key: &[u8]) -> bool {
     let below = ReadView::below_layer(layer, u64::MAX - 1, BEFORE_EXPIRY);
-    Lookup::new(&replica.view()).find(&below, key, |_, _| ()).unwrap().is_some()
+    Lookup::new(&replica.view()).find_size(&below, key).unwrap().is_some()
 }
 
 /// The versions of a layer that garbage collection must keep.

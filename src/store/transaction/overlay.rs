@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ratoon_api::fault::{self, Point};
-use ratoon_model::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, View};
+use ratoon_model::kv::{
+    Batch, Cursor, Deletion, Family, FamilyWrites, KeyWrites, KvError, RowHead, View,
+};
 use ratoon_model::types::RegisteredClient;
 use twox_hash::XxHash3_64;
 
@@ -236,7 +238,7 @@ impl<'a> OverlayCursor<'a> {
 
     /// Moves the store's cursor to a row that the batch does not write.
     fn skip_hidden(&mut self, step: fn(&mut dyn Cursor)) {
-        while let Some((key, _)) = self.store.entry()
+        while let Some(key) = self.store.key()
             && (self.writes.puts.contains_key(key) || self.writes.deletions.contains_key(key))
         {
             step(self.store.as_mut());
@@ -250,7 +252,7 @@ impl<'a> OverlayCursor<'a> {
         is_before: fn(&[u8], &[u8]) -> bool,
     ) {
         self.next_write = None;
-        let stored = self.store.entry().map(|(key, _)| key);
+        let stored = self.store.key();
         let written = written.map(|(key, value)| (key.as_slice(), value.as_slice()));
         self.written = written.filter(|(key, _)| match stored {
             Some(stored) => is_before(key, stored),
@@ -277,18 +279,18 @@ impl Cursor for OverlayCursor<'_> {
             self.store.seek(key);
             return self.choose_first(Bound::Excluded(key));
         }
-        let Some((key, _)) = self.store.entry() else { return };
+        let Some(key) = self.store.key() else { return };
         let next_write = *self.next_write.get_or_insert_with(|| NextWrite::after(key, self.writes));
         self.store.next();
         if let NextWrite::At(written) = next_write
-            && self.store.entry().is_none_or(|(stored, _)| stored >= written)
+            && self.store.key().is_none_or(|stored| stored >= written)
         {
             self.choose_first(Bound::Included(written));
         }
     }
 
     fn prev(&mut self) {
-        let Some(key) = self.entry().map(|(key, _)| key.to_vec()) else { return };
+        let Some(key) = self.key().map(<[u8]>::to_vec) else { return };
         match self.written {
             None => self.store.prev(),
             Some(_) => self.store.seek_for_prev(&key),
@@ -302,6 +304,13 @@ impl Cursor for OverlayCursor<'_> {
 
     fn status(&self) -> Result<(), KvError> {
         self.store.status()
+    }
+
+    fn head(&self) -> Option<RowHead<'_>> {
+        match self.written {
+            Some((key, value)) => Some(RowHead::whole(key, value)),
+            None => self.store.head(),
+        }
     }
 }
 

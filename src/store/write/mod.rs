@@ -7,14 +7,13 @@
 mod increment;
 mod patch;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use increment::add_to;
 use patch::merge_patch;
-use ratoon_api::files::{chunks_of, content_bytes};
+use ratoon_api::files::content_bytes;
 use ratoon_model::kv::Family;
 use ratoon_model::limits::{BATCH_BYTES_MAX, BATCH_READ_BYTES_MAX, TTL_MS_MAX};
 use ratoon_model::proto::v1;
@@ -29,13 +28,14 @@ use super::error::{RequestError, StateError};
 use super::expiries::upkeep;
 use super::key::{after_prefix, record_row, versions_of};
 use super::read::hiding;
-use super::read::lookup::{Found, Lookup, Value};
+use super::read::lookup::{Found, Lookup, Value, copied};
 use super::read::merge_iterator::ScanBudget;
 use super::read::range_deletions::CoveredKeys;
 use super::read::read_view::ReadView;
 use super::sizes::{VERSION_OVERHEAD_BYTES, type_charge};
 use super::stored::{
-    self, Change, CollectionEntry, Counts, IncrementId, Layer, Record, Settings, Visible,
+    self, Change, CollectionEntry, Counts, IncrementId, Layer, Record, Settings, StoredValue,
+    Visible,
 };
 use super::transaction::overlay::ChainedPut;
 use super::transaction::work::WorkBytes;
@@ -93,7 +93,7 @@ type Targets<'b> = BTreeMap<&'b CollectionName, Box<Target<'b>>>;
 struct OldValue {
     bytes: usize,
     /// Content type and value, if a patch or an increment needs them.
-    document: Option<(String, Vec<u8>)>,
+    document: Option<(String, Bytes)>,
 }
 
 enum Effect {
@@ -261,9 +261,9 @@ fn check(
     hooks::check(tx, Proposal::Write(write))?;
 
     let needs_value = matches!(write.action, Action::Patch { .. } | Action::Increment { .. });
-    let take = |content_type: &str, value: &[u8]| OldValue {
-        bytes: value.len(),
-        document: needs_value.then(|| (content_type.to_owned(), value.to_vec())),
+    let take = |old: StoredValue<'_>| {
+        let document = if needs_value { Some(copied(old)?) } else { None };
+        Ok(OldValue { bytes: old.head.length, document })
     };
     let mut old = lookup.find_covered(&target.read_view, &write.key, deleted_at, take)?;
     tx.work_bytes.add(old.as_ref().map_or(0, |old| old.taken.bytes));
@@ -370,18 +370,19 @@ pub fn write_records(
     let mut written = ScanBudget::default();
     let mut obsolete_bytes = 0_u64;
     for (key, record, increment) in records {
-        let is_equal = Cell::new(false);
-        let old_file_bytes = Cell::new(0);
-        let old_type_bytes = Cell::new(0);
-        let take = |old_type: &str, old_value: &[u8]| {
+        let mut is_equal = false;
+        let mut old_file_bytes = 0;
+        let mut old_type_bytes = 0;
+        let take = |old: StoredValue<'_>| {
             if let Record::Value { content_type, value, .. } = record {
-                is_equal.set((old_value, old_type) == (value, content_type));
+                let is_alike =
+                    old.head.content_type == content_type && old.head.length == value.len();
+                is_equal = is_alike && old.bytes()? == value;
             }
-            old_type_bytes.set(old_type.len());
-            // A stored file was validated when it was written.
-            old_file_bytes.set(content_bytes(&chunks_of(old_type, old_value).unwrap_or_default()));
-            tx.work_bytes.add(old_value.len());
-            old_value.len()
+            old_type_bytes = old.head.content_type.len();
+            old_file_bytes = content_bytes(&old.references()?);
+            tx.work_bytes.add(old.head.length);
+            Ok(old.head.length)
         };
         let old = if are_all_new { None } else { lookup.find(&newest, key, take)? };
         if tx.work_bytes.get() as u64 > read_bytes_max {
@@ -391,9 +392,7 @@ pub fn write_records(
 
         match (&old, &record) {
             (None, Record::Tombstone) => continue,
-            (Some(old), Record::Value { expires, .. })
-                if is_equal.get() && old.expires == *expires =>
-            {
+            (Some(old), Record::Value { expires, .. }) if is_equal && old.expires == *expires => {
                 continue;
             }
             (Some(_), Record::Tombstone) => written.add(key, &[]),
@@ -403,11 +402,11 @@ pub fn write_records(
         if let Some(Found { depth: 0, taken: value_bytes, .. }) = old {
             let empty_row_bytes = key.len() as u64 + VERSION_OVERHEAD_BYTES;
             let mut row_bytes = empty_row_bytes + value_bytes as u64;
-            row_bytes += type_charge(old_type_bytes.get());
+            row_bytes += type_charge(old_type_bytes);
             if record == Record::Tombstone {
                 row_bytes += empty_row_bytes;
             }
-            obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes.get());
+            obsolete_bytes = obsolete_bytes.saturating_add(row_bytes + old_file_bytes);
         }
 
         checked.push(NewVersion { key, record, increment, old });
@@ -444,7 +443,7 @@ fn has_no_rows_among(
         let start = versions_of(layer, first);
         let end = after_prefix(&versions_of(layer, last));
         let range = KeyRange { family: Family::Records, start, end };
-        if range.map(tx, |_, _| Ok(())).next().transpose()?.is_some() {
+        if range.map_heads(tx, |_, _| Ok(())).next().transpose()?.is_some() {
             return Ok(false);
         }
     }
@@ -460,8 +459,7 @@ pub fn renew_version(
     after: Index,
 ) -> Result<(), StateError> {
     let newest = ReadView::of_layer(id, layer, tx.index(), tx.time());
-    let take = |content_type: &str, value: &[u8]| (content_type.to_owned(), value.to_vec());
-    let old = Lookup::new(tx).find(&newest, key, take)?;
+    let old = Lookup::new(tx).find(&newest, key, copied)?;
     let Some(old) = old.filter(|old| old.published.index > after && !old.is_expired) else {
         return Ok(());
     };
@@ -565,14 +563,14 @@ fn patched(
         let message = format!("{} is a file, and only values can be patched", shown(write));
         return Err(Failure::new(Code::NotJson, message).hint("`ratoon put` writes a value"));
     }
-    let value = merge_patch(document.map(|(_, value)| value.as_slice()), patch, work_bytes)
+    let value = merge_patch(document.map(|(_, value)| &value[..]), patch, work_bytes)
         .map_err(|problem| Failure::new(Code::NotJson, format!("{}: {problem}", shown(write))))?;
     Ok(updated(live, settings, value.into(), None))
 }
 
 fn incremented(write: &Write, by: i64, live: Option<&Found<OldValue>>) -> Result<i64, Failure> {
     let document = live.and_then(|old| old.taken.document.as_ref());
-    add_to(document.map(|(_, value)| value.as_slice()), by)
+    add_to(document.map(|(_, value)| &value[..]), by)
         .map_err(|problem| Failure::new(Code::NotInteger, format!("{}: {problem}", shown(write))))
 }
 

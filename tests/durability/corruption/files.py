@@ -4,13 +4,12 @@ from pathlib import Path
 
 # A pattern stands for its largest file.
 KINDS = {
-    "wal": ["raft/*.log"],
-    "log_table": ["raft/*.sst"],
-    "log_manifest": ["raft/MANIFEST-*"],
-    "log_current": ["raft/CURRENT"],
+    "wal": ["raft/0000000002-*.log"],
+    "log_segment": ["raft/0000000001-*.log"],
     "witness": ["raft/WITNESS"],
     "outer_witness": ["raft.witness"],
     "state_table": ["state/[0-9]*/*.sst"],
+    "state_values": ["state/[0-9]*/*.blob"],
     "state_manifest": ["state/[0-9]*/MANIFEST-*"],
     "state_current": ["state/[0-9]*/CURRENT"],
     "generation": ["state/CURRENT"],
@@ -20,7 +19,7 @@ KINDS = {
     "settings": ["ratoon.toml"],
     "notes": [
         *["SEEDS", "EVENTS*", "LINEAGE*", "LEVEL", "LOCK", "CLEAN", "RESERVE", "state/[0-9]*/*.log"],
-        *[f"{database}/{name}" for database in ("raft", "state/[0-9]*") for name in ("OPTIONS-*", "IDENTITY", "LOCK", "LOG*")],
+        *[f"state/[0-9]*/{name}" for name in ("OPTIONS-*", "IDENTITY", "LOCK", "LOG*")],
     ],
 }
 CORRUPTIONS = ["deleted", "truncated", "zeroed", "flipped", "older"]

@@ -13,7 +13,9 @@ from pathlib import Path
 import files
 from nodes import COLLECTION, Lab, Node, call, wait_for
 
-SETTINGS = {"raft.election_ticks": 10, "storage.disk_reserve_bytes": 1 << 20}
+SETTINGS = {"raft.election_ticks": 10, "storage.disk_reserve_bytes": 1 << 20, "storage.memtable_bytes": 4 << 20}
+SEGMENT_BYTES = 1 << 20
+"""With these settings, the Raft log begins a new segment at this size."""
 RECORDS_PER_STEP = 6
 NOTICE_SECONDS = 3
 """A node checks its files more often."""
@@ -44,10 +46,12 @@ class Scene:
         self.files: dict[str, bytes] = {}
         self.older_copies: list[Path] = []
 
+        # This value gets a file of its own in the state, and fills the first segment of the Raft log.
+        wait_for("a put", lambda: self.write_record(random.randbytes(SEGMENT_BYTES)) is None)
         self.write_file()
         self.write_records()
         self.keep_older_copy()
-        # Stopping writes table files of the state, and starting writes one of the Raft log.
+        # Stopping writes the files of the state.
         self.victim.stop()
         self.victim.start()
         self.write_records()
@@ -97,9 +101,9 @@ class Scene:
             shutil.copytree(self.victim.data, copy)
         self.older_copies.insert(0, copy)
 
-    def write_record(self) -> None:
+    def write_record(self, value: bytes = b"") -> None:
         key = f"record-{next(self.cluster.numbers):06}"
-        value = random.randbytes(500).hex().encode()
+        value = value or random.randbytes(500).hex().encode()
         self.victim.call(f"PUT /v1/records/{COLLECTION}/{key}", value)
         self.records[key] = value
 

@@ -31,6 +31,10 @@ class Cell:
     corruptions: dict[str, str]
     is_running: bool
 
+    @property
+    def hits_rows(self) -> bool:
+        return "state_table" in self.corruptions or "state_values" in self.corruptions
+
     def __str__(self) -> str:
         corruptions = " ".join(f"{kind}={how}" for kind, how in self.corruptions.items())
         return f"{corruptions} {'running' if self.is_running else 'stopped'}"
@@ -160,7 +164,7 @@ def alone(scene: Scene, cell: Cell) -> str:
         assert not scene.missing_records(node)
         wait_for("the alarm", lambda: node.conditions()["packs_corrupt"])
         return "alarm: the only copy of a file is lost"
-    if "state_table" in cell.corruptions and not is_saved_by_the_node(cell):
+    if cell.hits_rows and not is_saved_by_the_node(cell):
         wait_for("the self-check", lambda: re.search("has read all data|is corrupt", node.log.read_text().rpartition("INFO starting")[2]))
         if scene.cluster.run("cluster scrub --now").returncode != 0:
             wait_for("the alarm", lambda: node.conditions()["repair_failing"])
@@ -182,14 +186,14 @@ def has_saved_its_files(scene: Scene) -> bool:
 
 
 def records_before_the_corruption(scene: Scene, cell: Cell) -> set[str]:
-    if "state_table" in cell.corruptions:
+    if cell.hits_rows:
         return set()
-    if "log_table" in cell.corruptions:
+    if "log_segment" in cell.corruptions:
         return scene.flushed
     if "wal" not in cell.corruptions:
         return set(scene.records)
     # The end of the last entry that is found may lie after the corruption.
-    wal = b"".join(path.read_bytes() for path in matching(scene.victim.data, "raft/*.log"))
+    wal = b"".join(path.read_bytes() for path in matching(scene.victim.data, KINDS["wal"][0]))
     if cell.corruptions["wal"] == "flipped":
         wal = wal[: len(wal) // 2 - 1000]
     elsewhere = set(scene.saved_records) if cell.is_running else scene.flushed
@@ -204,7 +208,7 @@ def recover(scene: Scene, cell: Cell, needed: set[str]) -> str:
     if not takes_over:
         shutil.rmtree(cluster.directory / "config")
     command = "cluster recover --force --take-over" if takes_over else "cluster recover"
-    if "state_table" in cell.corruptions:
+    if cell.hits_rows:
         rehearsal = cluster.run("cluster recover --take-over", *scene.victim.flags)
         assert rehearsal.returncode != 0 and "backup" in rehearsal.stderr, rehearsal
         return "refusal: restore a backup"

@@ -298,15 +298,11 @@ def fill(cluster: Cluster) -> None:
 
 
 @proves("log_corrupt")
-def test_a_table_file_of_the_raft_log_is_corrupt(lab):
+def test_a_segment_of_the_raft_log_is_corrupt(lab):
     cluster = lab.cluster()
     node = cluster.nodes[0]
     fill(cluster)
-    # The start writes the log to a table file.
-    node.stop()
-    node.start()
-    table = largest(node.data / "raft", "*.sst")
-    invert_middle(table)
+    invert_middle(largest(node.data / "raft", "*.log"))
     cluster.run("cluster scrub --now")
     begins(cluster, "log_corrupt")
     # The stop writes a new log.

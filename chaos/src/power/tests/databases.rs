@@ -88,7 +88,7 @@ fn write_until_killed(directory: &Path) {
 }
 
 fn options() -> Options {
-    Options { memtable_bytes: 1 << 20, raft_memtable_bytes: 64 << 10, ..Options::small() }
+    Options { memtable_bytes: 1 << 20, log_segment_bytes: 64 << 10, ..Options::small() }
 }
 
 fn open(directory: &Path) -> (RaftLog, StateDb) {

@@ -8,10 +8,10 @@ use ratoon_branches::tables::MERGES;
 use ratoon_core::FEATURES;
 use ratoon_locks::tables::LOCKS;
 use ratoon_model::kv::View;
-use ratoon_model::limits::RANGES_PER_LAYER_MAX;
 use ratoon_model::proto::internal::v1::CreateAccessToken;
 use ratoon_model::proto::v1;
 use ratoon_model::types::ClusterTime;
+use ratoon_store::deleted_ranges::RangeLimits;
 use ratoon_store::key::Expiring;
 use ratoon_store::tables::{DEADLINES, DUE, SESSIONS};
 use ratoon_store::{Planner, Step, read};
@@ -189,9 +189,10 @@ fn a_temporary_tag_stays_while_the_quota_and_the_disks_have_room() {
 
 #[test]
 fn a_temporary_tag_yields_before_the_limit_of_range_deletions() {
-    let mut replica = Replica::with_history(0);
+    let mut replica = Replica::at_level(4);
+    replica.run(create_with_history("c", 0)).unwrap();
     replica.run(expiring_tag("c", "tmp-a", Revision::Now, DAY_MS)).unwrap();
-    for _ in 0..RANGES_PER_LAYER_MAX / 2 {
+    for _ in 0..RangeLimits::UNINDEXED.count / 2 {
         replica.run(delete_range("c", "a", "b")).unwrap();
     }
 

@@ -19,14 +19,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ratoon_model::kv::{Family, View};
+use ratoon_model::kv::{Family, RowHead, View};
 use ratoon_model::types::{Index, LayerId};
 use ratoon_store::catalog;
 use ratoon_store::change_log::{Changed, changes_from};
 use ratoon_store::error::StateError;
 use ratoon_store::key::{record_key, version_row, versions_of};
+use ratoon_store::read::covers::RangeDeletion;
 use ratoon_store::read::merge_iterator::ScanBudget;
-use ratoon_store::read::range_deletions::RangeDeletion;
 use ratoon_store::read::read_view::ReadView;
 use ratoon_store::stored::{Layer, LayerRef};
 
@@ -253,7 +253,7 @@ impl Search<'_> {
         let mut cursor = self.view.cursor(Family::Records);
         cursor.seek(&versions_of(layer, &range.start));
         let mut previous_key = None;
-        while let Some((row, value)) = cursor.entry() {
+        while let Some(RowHead { key: row, row_bytes, .. }) = cursor.head() {
             if !row.starts_with(&layer.0.to_be_bytes()) {
                 break;
             }
@@ -268,7 +268,7 @@ impl Search<'_> {
                 return Ok(Some(key));
             }
 
-            let cost = ScanBudget { rows: 1, bytes: (row.len() + value.len()) as u64 };
+            let cost = ScanBudget { rows: 1, bytes: (row.len() + row_bytes) as u64 };
             scan.budget_left = scan.budget_left.minus(cost);
             self.found.rows += 1;
             if versions.contains(version) {

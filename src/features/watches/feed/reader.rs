@@ -30,9 +30,9 @@ use ratoon_store::change_log::{Changed, changes_from};
 use ratoon_store::error::{RequestError, StateError};
 use ratoon_store::expiries::{self, LayerClock};
 use ratoon_store::key::record_row;
+use ratoon_store::read::covers::ROW_COST_BYTES;
 use ratoon_store::read::lookup::{Lookup, Value};
 use ratoon_store::read::merge_iterator::{Keys, MergeIterator, Next, ScanBudget};
-use ratoon_store::read::range_deletions::ROW_COST_BYTES;
 use ratoon_store::read::read_view::{ReadView, readable_at};
 use ratoon_store::stored::{self, Applied, Change, Layer, Record as Row};
 use ratoon_store::tables::LAYERS;
@@ -683,10 +683,9 @@ impl<'a> Reader<'a> {
         read_view: &ReadView,
         candidate: &Candidate,
     ) -> Result<Holder, StateError> {
-        let found =
-            self.lookup.find(read_view, &candidate.position.key, |_, value| value.len() as u64)?;
+        let found = self.lookup.find_size(read_view, &candidate.position.key)?;
         let Some(found) = found else { return Ok(Holder::Nothing) };
-        self.reads_left = self.reads_left.minus_bytes(found.taken);
+        self.reads_left = self.reads_left.minus_bytes(found.taken as u64);
         let is_candidate = found.version == candidate.position.version
             && candidate.layers.contains(&read_view.layers[found.depth].layer);
         Ok(if is_candidate { Holder::Candidate } else { Holder::Other })

@@ -10,7 +10,11 @@ use bytes::Bytes;
 
 use super::Fuse;
 use super::map::{Entry, Map};
-use crate::kv::{Batch, Cursor, Deletion, Family, FamilyWrites, KvError, StoreFault, View};
+use crate::codec::versions::detachable_head;
+use crate::empty_ranges::EmptyRanges;
+use crate::kv::{
+    Batch, Cursor, Deletion, Family, FamilyWrites, KvError, RowHead, StoreFault, View,
+};
 use crate::storage::StateStorage;
 
 /// With more unflushed batches, the oldest are flushed automatically, because real memtables are
@@ -53,6 +57,17 @@ struct Inner {
     /// The content after each batch since the last flush, oldest first.
     unflushed: Vec<Families>,
     corruption: FirstError,
+    empty_ranges: ShortRanges,
+}
+
+/// Remembers even the shortest empty ranges, so that small tests use them.
+#[derive(Clone)]
+struct ShortRanges(Arc<EmptyRanges>);
+
+impl Default for ShortRanges {
+    fn default() -> Self {
+        ShortRanges(Arc::new(EmptyRanges::new(2)))
+    }
 }
 
 impl Inner {
@@ -101,6 +116,7 @@ impl MemoryState {
         let mut inner = self.lock();
         inner.unflushed = Default::default();
         inner.corruption = Default::default();
+        inner.empty_ranges = Default::default();
     }
 
     /// Flushes the state, and corrupts a row until it is written again. Existing views do not
@@ -149,6 +165,7 @@ impl StateStorage for MemoryState {
         Arc::new(MemoryView {
             families: inner.newest().clone(),
             corruption: inner.corruption.clone(),
+            empty_ranges: Some(inner.empty_ranges.clone()),
         })
     }
 
@@ -201,7 +218,11 @@ impl StateStorage for MemoryState {
 
 impl MemoryCheckpoint {
     pub fn view(&self) -> Arc<dyn View> {
-        Arc::new(MemoryView { families: self.families.clone(), corruption: Arc::default() })
+        Arc::new(MemoryView {
+            families: self.families.clone(),
+            corruption: Arc::default(),
+            empty_ranges: None,
+        })
     }
 }
 
@@ -253,6 +274,7 @@ pub(super) fn mix(seed: u64) -> u64 {
 struct MemoryView {
     corruption: FirstError,
     families: Families,
+    empty_ranges: Option<ShortRanges>,
 }
 
 impl View for MemoryView {
@@ -263,9 +285,14 @@ impl View for MemoryView {
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
         Box::new(MemoryCursor {
             map: self.families[position(family)].clone(),
+            family,
             here: None,
             corruption: self.corruption.clone(),
         })
+    }
+
+    fn empty_ranges(&self) -> Option<&EmptyRanges> {
+        self.empty_ranges.as_ref().map(|ranges| &*ranges.0)
     }
 }
 
@@ -282,12 +309,13 @@ impl View for LatestMemoryView {
     fn cursor<'a>(&'a self, family: Family) -> Box<dyn Cursor + 'a> {
         let inner = self.state.lock();
         let map = inner.newest()[position(family)].clone();
-        Box::new(MemoryCursor { map, here: None, corruption: inner.corruption.clone() })
+        Box::new(MemoryCursor { map, family, here: None, corruption: inner.corruption.clone() })
     }
 }
 
 struct MemoryCursor {
     map: Map,
+    family: Family,
     here: Option<Entry>,
     corruption: FirstError,
 }
@@ -319,5 +347,11 @@ impl Cursor for MemoryCursor {
 
     fn status(&self) -> Result<(), KvError> {
         verify(self.here.as_ref(), &self.corruption)
+    }
+
+    fn head(&self) -> Option<RowHead<'_>> {
+        let (key, row) = self.entry()?;
+        let head = if self.family == Family::Records { detachable_head(row) } else { None };
+        Some(RowHead { key, bytes: head.unwrap_or(row), row_bytes: row.len() })
     }
 }

@@ -7,20 +7,19 @@
 //! | `salvage` | `ratoon cluster recover` | the entries before the corruption |
 
 use std::path::Path;
+use std::sync::Arc;
 
 use ratoon_model::limits::MIB;
-use ratoon_model::log::{HardState, LogEntry, LogStart, LogStore, LogWrite};
+use ratoon_model::log::{HardState, LogStart, LogStore, LogWrite};
 use ratoon_model::storage::{Generations, LogStorage, StorageError};
 use ratoon_model::types::Index;
-use rocksdb::DB;
 
-use super::data_dir::make_directory;
-use super::database_files::guess_current;
-use super::log_records::{HARD_STATE_KEY, decode_hard_state, entry_key};
-use super::raft_log::expect_entry;
-use super::{DataDir, Options, RaftLog, Shared, durable_file, options, rocksdb_error, wal_check};
+use super::RaftLog;
+use super::segments::{Segment, Segments};
+use crate::data_dir::make_directory;
+use crate::{DataDir, Options, Shared, durable_file};
 
-const WRITE_BYTES: usize = 4 * MIB;
+const BLOCK_BYTES: u64 = MIB as u64;
 
 /// Replaces the files of an open log, which accepts no write afterwards. If an entry is unreadable, the new log
 /// begins after `flushed`, the index up to which the state is durable.
@@ -31,10 +30,18 @@ pub fn rewrite(
     shared: &Shared,
     options: &Options,
 ) -> Result<(), StorageError> {
-    let source = log.seal()?;
+    log.seal("it is being replaced");
+    let (bounds, source) = log.inner.content();
     let copy_after = |start: LogStart| {
         let scratch = data.scratch()?;
-        let copy = copy_entries(source, start, &scratch.path().join("raft"), shared, options)?;
+        let copy = copy_entries(
+            &source,
+            start,
+            bounds.last,
+            &scratch.path().join("raft"),
+            shared,
+            options,
+        )?;
         if copy.last_index() < log.last_index() {
             let problem = format!("entry {} is unreadable", copy.last_index() + 1);
             return Err(StorageError::corrupt("copying the Raft log", problem));
@@ -77,88 +84,76 @@ fn set_aside(data: &DataDir) -> Result<(), StorageError> {
 }
 
 /// Returns the most recent sequence of entries after `start` that can be read from any log in
-/// `copy`, or `None` if no log can be opened at all. This changes the files in `copy`.
+/// `copy`, or `None` if no log reaches back that far.
 pub fn salvage(
     copy: &DataDir,
     start: LogStart,
     shared: &Shared,
     options: &Options,
 ) -> Result<Option<RaftLog>, StorageError> {
-    let mut settings = options::raft_database(options, shared, false)?;
-    settings.set_paranoid_checks(false);
-
     let mut logs = Vec::new();
-    for directory in [copy.raft(), copy.lost_log()].iter().filter(|path| path.exists()) {
-        wal_check::cut_at_first_corruption(directory)?;
-        guess_current(directory)?;
-        // RocksDB's repair needs no manifest, but drops a whole table file because of one corrupt
-        // block.
-        for repairs in [false, true] {
-            let repaired = if repairs { DB::repair(&settings, directory) } else { Ok(()) };
-            let opened =
-                repaired.and_then(|()| DB::open_for_read_only(&settings, directory, false));
-            let source = match opened
-                .map_err(|error| rocksdb_error("reading the corrupt Raft log", error))
-            {
-                Ok(source) => source,
-                Err(error @ StorageError::DiskFull { .. }) => return Err(error),
-                Err(_) => continue,
-            };
+    for directory in [copy.raft(), copy.lost_log()] {
+        // A missing segment may have replaced earlier entries, so later ones must not continue those.
+        let names = Segments::names(&directory)?;
+        let mut runs = names.chunk_by(|earlier, later| later.follows(earlier));
+        let Some(run) = runs.rfind(|run| run.iter().any(|name| name.first <= start.index + 1))
+        else {
+            continue;
+        };
+        let opened = run.iter().map(|name| Segment::open(&directory, *name).map(Arc::new));
+        let source = Segments(opened.collect::<Result<_, _>>()?);
 
-            let target = copy.path().join(format!("salvaged-{}", logs.len()));
-            let log = copy_entries(&source, start, &target, shared, options)?;
-            copy_commit_index(&source, &log)?;
-            logs.push(log);
-        }
+        let target = copy.path().join(format!("salvaged-{}", logs.len()));
+        let log = copy_entries(&source, start, Index::MAX - 1, &target, shared, options)?;
+        copy_commit_index(&source, &log)?;
+        logs.push(log);
     }
-
     Ok(logs.into_iter().max_by_key(|log| (log.term(log.last_index()).ok(), log.last_index())))
 }
 
-/// Creates a log with the entries after `start`, up to the first that is unreadable or cannot follow the others.
+/// Creates a log with the entries after `start` and up to `to`, as far as they are readable and can
+/// follow each other.
 fn copy_entries(
-    source: &DB,
+    source: &Segments,
     start: LogStart,
+    to: Index,
     target: &Path,
     shared: &Shared,
     options: &Options,
 ) -> Result<RaftLog, StorageError> {
     let log = RaftLog::create(target, shared, options, start, start.hard_state())?;
-
-    let mut rows = source.raw_iterator();
-    rows.seek(entry_key(start.index));
-    if expect_entry(&rows, start.index).is_ok_and(|entry| entry.term != start.term) {
+    if source.term(start.index).is_ok_and(|term| term != start.term) {
         // A leader has replaced these entries since.
         return Ok(log);
     }
 
-    let write = |entries: Vec<LogEntry>| log.write(&[LogWrite { entries, hard_state: None }]);
     let mut last = start;
-    let mut entries = Vec::new();
-    let mut bytes = 0;
-    rows.seek(entry_key(last.index + 1));
-    while let Ok(entry) = expect_entry(&rows, last.index + 1)
-        && entry.term >= last.term
-    {
-        last = LogStart { index: entry.index, term: entry.term };
-        bytes += entry.bytes.len();
-        entries.push(entry);
-        if bytes >= WRITE_BYTES {
-            write(std::mem::take(&mut entries))?;
-            bytes = 0;
-        }
-        rows.next();
-    }
+    while last.index < to {
+        let mut entries = match source.read_block(last.index + 1..to + 1, BLOCK_BYTES) {
+            Err(error) if error.is_corruption() => break,
+            block => block?,
+        };
+        let earlier_terms =
+            std::iter::once(last.term).chain(entries.iter().map(|entry| entry.term));
+        let following = entries
+            .iter()
+            .zip(earlier_terms)
+            .take_while(|(entry, term)| entry.term >= *term)
+            .count();
+        entries.truncate(following);
 
-    write(entries)?;
+        let Some(newest) = entries.last() else { break };
+        last = LogStart { index: newest.index, term: newest.term };
+        log.write(&[LogWrite { entries, hard_state: None }])?;
+    }
     Ok(log)
 }
 
-/// Copies the commit index from `source`, if it lies within `log`. A commit index beyond a gap
-/// proves nothing about the entries before the gap: the lost part may have replaced them.
-fn copy_commit_index(source: &DB, log: &RaftLog) -> Result<(), StorageError> {
-    if let Ok(Some(bytes)) = source.get(HARD_STATE_KEY)
-        && let Ok(HardState { commit, .. }) = decode_hard_state(&bytes)
+/// Copies the newest commit index from `source` that precedes any damage in its segment, if it lies
+/// within `log`.
+fn copy_commit_index(source: &Segments, log: &RaftLog) -> Result<(), StorageError> {
+    let last_write = source.0.iter().rev().find_map(|segment| segment.scan().ok()?.last_write);
+    if let Some(HardState { commit, .. }) = last_write.map(|write| write.bounds.hard_state)
         && (log.start().index..=log.last_index()).contains(&commit)
     {
         let hard_state = Some(HardState { commit, ..log.hard_state() });
