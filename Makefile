@@ -126,7 +126,8 @@ test-build: wheel
 	$(BUILD) --bin ratoon --bin ratoon-sim
 	cargo test $(FLAGS) $(SERVER_TESTS) --no-run
 
-PYTEST = RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt python -m pytest -q
+WITH_CLIENT = RATOON_PROGRAM="$(BIN)/ratoon" .ci/with-wheel "$(BIN)"/wheels/*.whl tests/requirements.txt python
+PYTEST = $(WITH_CLIENT) -m pytest -q
 
 pytest: binary wheel ## Run the tests in Python. Only some: ARGS='tests/operations/health -k mirror'. Long forms: LONG=1.
 	@.ci/prepare pytest
@@ -246,8 +247,13 @@ reference: prepare ## Generate the reference pages, and the outputs in the tour 
 
 # ---- Benchmarks; see docs/benchmarks.md
 
-bench: prepare ## Run a benchmark: BENCH=writes, join, bad_links, s3, clones, scale or library. Arguments: ARGS=--help.
+bench: prepare ## Run a benchmark: BENCH=writes, growth, join, bad_links, s3, clones, scale or library. Arguments: ARGS=--help.
+ifeq ($(BENCH),growth)
+	$(MAKE) binary wheel PROFILE=release
+	$(WITH_CLIENT) benches/growth/main.py $(ARGS)
+else
 	cargo bench --locked $(if $(filter library,$(BENCH)),$(LIBRARY),--package ratoon) --bench $(or $(BENCH),writes) -- $(ARGS)
+endif
 
 bench-page: ## Measure everything for docs/benchmarks.md, and write that page. Takes two hours. Writes to the tree.
 	@.ci/prepare rsync

@@ -3,12 +3,11 @@
 //! The messages of its API are defined here because a client crate would need the protobuf compiler in the
 //! build. The JSON gateway of etcd would be slower than gRPC.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Read as _;
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,8 +15,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use ratoon_harness::files::directory_bytes;
-use ratoon_harness::{POLL_INTERVAL, Ports, watchdog};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use ratoon_harness::{POLL_INTERVAL, Ports};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
@@ -25,6 +23,7 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::load::value;
+use super::peer::{Authority, Server, TlsFiles, version_text};
 use super::support::Failed;
 use super::support::cluster::key;
 
@@ -32,7 +31,6 @@ use super::support::cluster::key;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 const METRICS_BYTES_MAX: u64 = 4 << 20;
-const HOST: &str = "127.0.0.1";
 /// The largest that etcd recommends. A million records of 1 KiB can exceed its default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
 /// etcd's limits for one transaction.
@@ -48,31 +46,10 @@ pub struct Etcd {
     directory: PathBuf,
 }
 
-/// Issues certificates for loopback: etcd checks the host to which it connects.
-type Authority = CertifiedIssuer<'static, KeyPair>;
-
-fn issue(authority: &Authority) -> Result<(String, String), Failed> {
-    let key = KeyPair::generate()?;
-    let certificate = CertificateParams::new([HOST.to_owned()])?.signed_by(&key, authority)?;
-    Ok((certificate.pem(), key.serialize_pem()))
-}
-
 struct Node {
     client: SocketAddr,
     metrics: SocketAddr,
-    watchdog: Child,
-    process: Child,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Kill the watchdog first: it would otherwise kill any later process that gets the same
-        // process id.
-        for child in [&mut self.watchdog, &mut self.process] {
-            // An error means that the process has already exited.
-            let _ended = child.kill().and_then(|()| child.wait());
-        }
-    }
+    server: Server,
 }
 
 /// Addresses and certificate files of a node.
@@ -81,8 +58,7 @@ struct NodeConfig {
     client: SocketAddr,
     peer: SocketAddr,
     metrics: SocketAddr,
-    certificate: PathBuf,
-    key: PathBuf,
+    tls: TlsFiles,
 }
 
 impl Etcd {
@@ -94,19 +70,13 @@ impl Etcd {
         nodes: usize,
         history: Duration,
     ) -> Result<Option<Etcd>, Failed> {
-        let output = match Command::new(program).arg("--version").output() {
-            Ok(output) => String::from_utf8_lossy(&output.stdout).into_owned(),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(format!("{program} --version: {error}").into()),
-        };
+        let Some(output) = version_text(program)? else { return Ok(None) };
         let version = output.lines().find_map(|line| line.strip_prefix("etcd Version: "));
         let version = format!("etcd {}", version.unwrap_or("of unknown version"));
 
         let directory = directory.join("etcd");
         fs::create_dir(&directory)?;
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+        let authority = Authority::new()?;
         let mut ports = Ports::default();
         let configs = (1..=nodes as u64)
             .map(|number| NodeConfig::draw(&directory, number, &authority, &mut ports))
@@ -141,7 +111,7 @@ impl Etcd {
     }
 
     pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().map(|node| node.process.id()).collect()
+        self.nodes.iter().map(|node| node.server.pid()).collect()
     }
 
     /// Position of the leader in the list of nodes.
@@ -180,7 +150,7 @@ impl Etcd {
 
     /// Creates a connection to one node.
     pub fn connect(&self, index: usize) -> Result<Client, Failed> {
-        let (certificate, key) = issue(&self.authority)?;
+        let (certificate, key) = self.authority.issue()?;
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(self.authority.pem()))
             .identity(tonic::transport::Identity::from_pem(certificate, key));
@@ -197,19 +167,14 @@ impl NodeConfig {
         ports: &mut Ports,
     ) -> Result<Self, Failed> {
         let name = format!("etcd-{number}");
-        let (certificate, key) = issue(authority)?;
-        let config = NodeConfig {
+        let tls = authority.issue_files(directory, &name)?;
+        Ok(NodeConfig {
             client: ports.draw(),
             peer: ports.draw(),
             metrics: ports.draw(),
-            certificate: directory.join(format!("{name}.pem")),
-            key: directory.join(format!("{name}.key.pem")),
+            tls,
             name,
-        };
-        fs::write(&config.certificate, certificate)?;
-        fs::write(&config.key, key)?;
-        fs::write(directory.join("ca.pem"), authority.pem())?;
-        Ok(config)
+        })
     }
 
     fn start(
@@ -219,9 +184,8 @@ impl NodeConfig {
         members: &str,
         history: Duration,
     ) -> Result<Node, Failed> {
-        let NodeConfig { name, client, peer, metrics, certificate, key } = self;
-        let ca = directory.join("ca.pem");
-        let log = File::create(directory.join(format!("{name}.log")))?;
+        let NodeConfig { name, client, peer, metrics, tls } = self;
+        let TlsFiles { certificate, key, authority: ca } = tls;
         let mut command = Command::new(program);
         let mut flag = |name: &str, value: &str| {
             command.arg(format!("--{name}={value}"));
@@ -242,14 +206,8 @@ impl NodeConfig {
             flag(&format!("{prefix}trusted-ca-file"), &ca.display().to_string());
             flag(&format!("{prefix}client-cert-auth"), "true");
         }
-        let process = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::from(log.try_clone()?))
-            .stderr(Stdio::from(log))
-            .process_group(0)
-            .spawn()?;
-        let watchdog = watchdog(process.id())?;
-        Ok(Node { client: *client, metrics: *metrics, watchdog, process })
+        let server = Server::start(&mut command, &directory.join(format!("{name}.log")))?;
+        Ok(Node { client: *client, metrics: *metrics, server })
     }
 }
 

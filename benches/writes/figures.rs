@@ -94,7 +94,9 @@ impl Figures {
         store: &str,
         figure: impl Fn(&Measured) -> f64,
     ) -> Option<Spread> {
-        Spread::of(self.measured.get(&row_key(load, store))?.iter().map(figure))
+        Spread::of(
+            self.measured.get(&row_key(load, store))?.iter().map(figure).filter(|it| !it.is_nan()),
+        )
     }
 
     fn row(&self, load: &Load, store: &str) -> Row {

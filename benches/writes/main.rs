@@ -2,7 +2,7 @@
 //! latency and cost.
 //!
 //! By default, the data is far larger than the caches of a node, and garbage collection runs. Each
-//! run also measures etcd on the same machine, and fdatasync as the baseline of the disk. All
+//! run also measures etcd and NATS on the same machine, and fdatasync as the baseline of the disk. All
 //! stores use mutual TLS and sync every write on a quorum. docs/benchmarks.md explains the results.
 
 mod baseline;
@@ -12,6 +12,8 @@ mod figures;
 mod garbage;
 mod http;
 mod load;
+mod nats;
+mod peer;
 mod store;
 #[path = "../support/mod.rs"]
 mod support;
@@ -28,6 +30,7 @@ use clap::{Parser, ValueEnum};
 use etcd::Etcd;
 use figures::Figures;
 use load::Timing;
+use nats::Nats;
 use ratoon_model::limits::MIB;
 use store::{Calls, Store};
 use support::arguments::Common;
@@ -86,6 +89,9 @@ struct Flags {
     /// The etcd binary. If it is not installed, etcd is not measured.
     #[arg(long, default_value = "etcd")]
     etcd: String,
+    /// The NATS server, from version 2.11 on. If it is not installed, NATS is not measured.
+    #[arg(long, default_value = "nats-server")]
+    nats: String,
     /// Another build of ratoon to compare with; may be repeated.
     #[arg(long, value_name = "PROGRAM")]
     before: Vec<std::path::PathBuf>,
@@ -224,9 +230,15 @@ async fn run(flags: Flags) -> Result<(), Failed> {
         let written = store.settle(history).await? - written_before[store.name()];
         store.pause()?;
         notes.extend(figures.add_disk_bytes(store.name(), written));
+        let share = store.state_bytes() as f64 / (flags.keys * flags.value_bytes) as f64;
+        notes.push(format!("{}: its state takes {share:.2} times the live values", store.name()));
     }
     notes.extend(figures.comparisons(UNARY, |other| other != MULTIPLEXED));
-    notes.extend(figures.comparisons(MULTIPLEXED, |other| other.starts_with("etcd")));
+    notes.extend(
+        figures.comparisons(MULTIPLEXED, |other| {
+            other.starts_with("etcd") || other.starts_with("NATS")
+        }),
+    );
     print("writes", &figures, &notes, &machine, &flags)
 }
 
@@ -282,11 +294,17 @@ async fn start_others(
         stores.push(variant.start(flags, directory).await?);
     }
     let history = Duration::from_secs(flags.history);
-    let Some(etcd) = Etcd::start(&flags.etcd, directory, NODES, history).await? else {
-        let note = "etcd is not installed, so there is no comparison; on Debian: apt-get install etcd-server";
-        return Ok(vec![note.to_owned()]);
-    };
-    report::progress(format!("started three nodes of {}", etcd.version()));
-    stores.push(Store::etcd(etcd));
-    Ok(Vec::new())
+    let etcd = Etcd::start(&flags.etcd, directory, NODES, history).await?.map(Store::etcd);
+    let nats = Nats::start(&flags.nats, directory, NODES).await?.map(Store::nats);
+
+    let mut notes = Vec::new();
+    for (peer, name, package) in [(etcd, "etcd", "etcd-server"), (nats, "NATS", "nats-server")] {
+        if let Some(peer) = peer {
+            report::progress(format!("started three nodes of {}", peer.name()));
+            stores.push(peer);
+        } else {
+            notes.push(format!("{name} is not installed, so there is no comparison; on Debian: apt-get install {package}"));
+        }
+    }
+    Ok(notes)
 }

@@ -1,4 +1,4 @@
-//! A common interface to the measured stores: ratoon by gRPC and by HTTP, and etcd.
+//! A common interface to the measured stores: ratoon by gRPC and by HTTP, etcd, and NATS.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::etcd::{self, Etcd};
+use super::nats::{self, Nats};
 use super::support::Failed;
 use super::support::cluster::{Cluster, collection, fill};
 use super::support::idle::wait_until_idle;
@@ -40,6 +41,7 @@ enum Kind {
     Ratoon(Cluster, Calls),
     Http(Cluster, http::Access),
     Etcd(Etcd),
+    Nats(Nats),
 }
 
 /// How ratoon is called.
@@ -59,6 +61,7 @@ pub enum Session {
     Library(Client, CollectionName),
     Http(http::Client),
     Etcd(etcd::Client),
+    Nats(nats::Client),
 }
 
 impl Store {
@@ -87,12 +90,20 @@ impl Store {
         Store::new(&name, Kind::Etcd(etcd))
     }
 
+    pub fn nats(nats: Nats) -> Self {
+        let name = nats.version().to_owned();
+        Store::new(&name, Kind::Nats(nats))
+    }
+
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Whether its protocol has the operations of a mix.
     pub fn runs(&self, mix: Mix) -> bool {
+        if let Kind::Nats(_) = self.kind {
+            return mix == Mix::Put;
+        }
         let is_unary_grpc = matches!(self.kind, Kind::Ratoon(_, Calls::Unary) | Kind::Etcd(_));
         is_unary_grpc || !matches!(mix, Mix::Empty | Mix::YcsbE)
     }
@@ -114,6 +125,7 @@ impl Store {
                 directory_bytes(&cluster.node(1).data.join("state"))
             }
             Kind::Etcd(etcd) => etcd.state_bytes(),
+            Kind::Nats(nats) => nats.state_bytes(),
         }
     }
 
@@ -124,6 +136,7 @@ impl Store {
                 fill(cluster, &collection("records"), keys as u64, value_bytes, 0).await
             }
             Kind::Etcd(etcd) => etcd.fill(keys as u64, value_bytes).await,
+            Kind::Nats(nats) => nats.fill(keys as u64, value_bytes).await,
         }
     }
 
@@ -162,10 +175,12 @@ impl Store {
                 cluster.nodes.values().filter_map(Node::pid).collect()
             }
             Kind::Etcd(etcd) => etcd.pids(),
+            Kind::Nats(nats) => nats.pids(),
         }
     }
 
     /// Number of syncs of the leader's log since its start. `connect` determines the leader.
+    /// NATS does not count them.
     pub async fn syncs(&self) -> Result<f64, Failed> {
         match &self.kind {
             Kind::Ratoon(cluster, _) => {
@@ -180,6 +195,7 @@ impl Store {
                 Ok(value.ok_or("the metrics lack the syncs")?.parse()?)
             }
             Kind::Etcd(etcd) => etcd.syncs(self.leader).await,
+            Kind::Nats(_) => Ok(f64::NAN),
         }
     }
 
@@ -195,6 +211,7 @@ impl Store {
         self.leader = match &mut self.kind {
             Kind::Ratoon(cluster, _) | Kind::Http(cluster, _) => cluster.leader().await? - 1,
             Kind::Etcd(etcd) => etcd.leader().await?,
+            Kind::Nats(nats) => nats.leader().await?,
         };
         let node_count = self.pids().len();
         let nodes: Vec<usize> = match targets {
@@ -232,6 +249,11 @@ impl Store {
                     let session = || Session::Http(client.clone());
                     sessions.extend(std::iter::repeat_with(session).take(share));
                 }
+                Kind::Nats(nats) => {
+                    let client = nats.connect(node).await?;
+                    let session = || Session::Nats(client.clone());
+                    sessions.extend(std::iter::repeat_with(session).take(share));
+                }
                 Kind::Etcd(etcd) => {
                     let client = etcd.connect(node)?;
                     let session = || Session::Etcd(client.clone());
@@ -249,7 +271,7 @@ impl Session {
         let channel = match self {
             Session::Unary(client) => &client.channel,
             Session::Etcd(client) => &client.channel,
-            Session::Library(..) | Session::Http(_) => {
+            Session::Library(..) | Session::Http(_) | Session::Nats(_) => {
                 return Err("only unary gRPC has empty calls".into());
             }
         };
@@ -262,7 +284,7 @@ impl Session {
         match self {
             Session::Unary(client) => Ok(client.scan(start, limit).await?),
             Session::Etcd(client) => Ok(client.scan(start, limit).await?),
-            Session::Library(..) | Session::Http(_) => {
+            Session::Library(..) | Session::Http(_) | Session::Nats(_) => {
                 Err("scans are measured only by unary gRPC".into())
             }
         }
@@ -277,6 +299,7 @@ impl Session {
             }
             Session::Http(client) => client.record(Method::PUT, &key, value).await.map(|_| ())?,
             Session::Etcd(client) => client.put(key, value).await?,
+            Session::Nats(client) => client.put(key, value).await?,
         }
         Ok(())
     }
@@ -293,6 +316,7 @@ impl Session {
                 Ok(Some(client.record(Method::GET, &key, Bytes::new()).await?.len()))
             }
             Session::Etcd(client) => Ok(client.get(key).await?),
+            Session::Nats(_) => Err("a get of NATS is not linearizable".into()),
         }
     }
 }
