@@ -1,6 +1,6 @@
 //! The interface between the core and the Raft log on disk.
 //!
-//! The core reads through a trait, which RocksDB and the in-memory fake of the simulation
+//! The core reads through a trait, which the segment files and the in-memory fake of the simulation
 //! implement. For writes it returns data that the runtime makes durable and confirms with
 //! `Persisted`.
 

@@ -165,8 +165,7 @@ settings! {
 
     /// RocksDB.
     storage: Storage {
-        /// Memory for unflushed writes of the state, bytes; 0: a share of memory.bytes_max. The
-        /// Raft log uses half as much in addition.
+        /// Memory for unflushed writes of the state, bytes; 0: a share of memory.bytes_max.
         memtable_bytes: usize = 0, in 0..=64 * GIB as u64;
         /// Block cache of all databases, bytes; 0: a share of memory.bytes_max.
         block_cache_bytes: usize = 0, in 0..=1024 * GIB as u64;
