@@ -40,6 +40,13 @@ pub fn files_ending(directory: &Path, ending: &str) -> Vec<PathBuf> {
     found.into_iter().map(|(path, _)| path).collect()
 }
 
+/// The table and blob files of the states below a directory, largest first.
+pub fn state_files(directory: &Path) -> Vec<PathBuf> {
+    let mut found = files_ending(directory, "");
+    found.retain(|path| path.extension().is_some_and(|ending| ending == "sst" || ending == "blob"));
+    found
+}
+
 /// Flips one bit of the byte at `offset`.
 pub fn flip_bit(path: &Path, offset: u64) -> io::Result<()> {
     let file = File::options().read(true).write(true).open(path)?;

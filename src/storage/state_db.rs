@@ -368,8 +368,10 @@ impl StateDb {
 
         // Whoever loads the state reports an unreadable row.
         let inner = &state.inner;
-        if let Ok(Some(counters)) = inner.database.get_cf(inner.family(Family::Meta), COUNTERS_KEY)
-        {
+        let mut once = ReadOptions::default();
+        once.fill_cache(false);
+        let counters = inner.database.get_cf_opt(inner.family(Family::Meta), COUNTERS_KEY, &once);
+        if let Ok(Some(counters)) = counters {
             inner.note_level(&counters);
         }
         state

@@ -1,6 +1,6 @@
 //! Backups of real clusters in a directory.
 
-use ratoon_harness::files::{directory_bytes, files_ending, flip_bit};
+use ratoon_harness::files::{directory_bytes, files_ending, flip_bit, state_files};
 
 use crate::data::files::{PUT_BIG, pack_mib, run};
 use crate::support::Cluster;
@@ -206,11 +206,11 @@ fn a_join_from_a_backup_is_a_transfer_that_keeps_what_is_right_of_an_earlier_dow
         "mkdir in; head -c 12M /dev/urandom | split -a 3 -b 16K - in/; ratoon import in rows --create",
     );
     back_up(&cluster, "schedule");
-    // As after a kill: the table files have arrived, but one has a wrong bit.
+    // As after a kill: the files of the state have arrived, but one has a wrong bit.
     let node = cluster.add();
     let staged = cluster.node(node).data.join("incoming/ranges/state");
     std::fs::create_dir_all(&staged).unwrap();
-    let mut tables = files_ending(&cluster.node(1).data.join("state"), ".sst");
+    let mut tables = state_files(&cluster.node(1).data.join("state"));
     tables.sort_by_key(|path| path.metadata().unwrap().len());
     for table in &tables {
         std::fs::copy(table, staged.join(table.file_name().unwrap())).unwrap();

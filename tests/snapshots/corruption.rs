@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ratoon_harness::files::{files_ending, flip_bit};
+use ratoon_harness::files::{files_ending, flip_bit, state_files};
 
 use super::tamperer::{Tamperer, TampererOptions};
 use crate::support::{Cluster, tree};
@@ -92,7 +92,7 @@ fn staged_parts_that_were_corrupt_while_the_node_was_stopped_are_fetched_again()
     let second = join_and_kill(&mut cluster);
     let staged = staged_snapshot(&cluster, second);
     // Corrupt every part, complete or not.
-    let parts = files_ending(&staged.join("partial"), ".sst");
+    let parts = state_files(&staged.join("partial"));
     assert!(!parts.is_empty());
     for part in &parts {
         flip_bit(part, 1000).unwrap();
@@ -135,7 +135,7 @@ fn a_snapshot_with_a_corrupt_part_is_replaced_and_never_served() {
     cluster.kill(1);
     let parts = cluster.node(1).data.join("snapshots").join(pull.text("snapshot_id")).join("parts");
     // Parts are requested in the order of their names, so the end of the last one is read last.
-    let mut large = files_ending(&parts, ".sst");
+    let mut large = state_files(&parts);
     large.retain(|part| fs::metadata(part).expect("it exists").len() >= MIB);
     large.sort();
     assert!(large.len() >= 2, "{large:?}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use ratoon_client::v1;
-use ratoon_harness::files::{files_ending, flip_bit};
+use ratoon_harness::files::{flip_bit, state_files};
 
 use super::rig::{Rig, start_with_failpoint, wait_for_crash};
 
@@ -60,7 +60,7 @@ pub async fn reopen(rig: &mut Rig, failpoint: &str) -> Result<String> {
     let number = rig.kill_follower().await?;
     rig.require_snapshot(number).await?;
     rig.crash_at(number, "staging.published").await?;
-    let parts = files_ending(&rig.node(number).data.join("incoming"), ".sst");
+    let parts = state_files(&rig.node(number).data.join("incoming"));
     flip_bit(parts.first().context("no part was staged")?, 1000)?;
     rig.crash_at(number, failpoint).await?;
     rig.restart_and_check(number).await?;
