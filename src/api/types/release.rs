@@ -40,6 +40,8 @@ pub enum Capability {
     ExpiryByTimeOfDay,
     /// The range deletions of a layer have an index, so that it can have many.
     IndexedRangeDeletions,
+    /// The entries in the log of a collection say where its oldest one is.
+    FloorOfLog,
     /// Large values are in blob files, and so snapshots have such files.
     ValuesApart,
     /// Every entry writes the row of the counters, even if they are unchanged. Only for tests.
@@ -58,6 +60,7 @@ impl Capability {
             Capability::MarkedIncrements => 5,
             Capability::ExpiryByTimeOfDay => 5,
             Capability::IndexedRangeDeletions => 5,
+            Capability::FloorOfLog => 5,
             Capability::ValuesApart => 5,
             Capability::CountersInEveryEntry => TEST_LEVEL,
         };

@@ -155,6 +155,23 @@ fn routine_deletions_leave_the_log_with_the_history() {
 }
 
 #[test]
+#[ignore = "slow: make test-all"]
+fn the_floor_of_a_log_follows_its_oldest_entry_past_pruned_and_evicted_ones() {
+    for (deletions, pause_ms) in [(20, 25_000), (LOG_ENTRIES_MAX + 20, 0)] {
+        let mut replica = Replica::with_history(60_000);
+        for _ in 0..deletions {
+            replica.run(delete_range("c", "a", "b")).unwrap();
+            replica.write_batch();
+            replica.clock_ms += pause_ms;
+        }
+        let rows = LOG.scan().all(&replica.view()).unwrap();
+        let oldest = rows.last().unwrap().0.1.0;
+        assert_eq!(rows.len() as u64, if pause_ms > 0 { 3 } else { LOG_ENTRIES_MAX });
+        assert_eq!(rows[0].1.floor, oldest - 1);
+    }
+}
+
+#[test]
 fn a_drop_is_in_the_log_of_its_name_until_it_is_collected() {
     let mut replica = Replica::with_history(60_000);
     replica.edit("c", "a=1 b=1");

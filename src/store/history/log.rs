@@ -13,7 +13,7 @@ use prost::Message;
 use ratoon_model::proto::internal::v1::LogRow;
 use ratoon_model::proto::v1::LogEntry;
 use ratoon_model::proto::v1::log_entry::Kind;
-use ratoon_model::types::{CollectionId, Index, Note, UnixTime};
+use ratoon_model::types::{Capability, CollectionId, Index, Note, UnixTime};
 
 use super::retention::{release, retain_readable};
 use crate::commits::last_of_age;
@@ -113,62 +113,88 @@ pub fn append_to_log(
         deadlines::set_deadline(tx, Expiring::Undo(collection_id, index), Some(undo_period))?;
     }
 
-    let sequence = make_room_in_log(tx, collection_id, entry.kind())?;
+    let Remaining { count: sequence, floor } = make_room_in_log(tx, collection_id, entry.kind())?;
+    let floor = if tx.state.has(Capability::FloorOfLog) { floor } else { 0 };
     let entry = Some(LogEntry { index, unix_ms, undo_index, ..entry });
-    let row = LogRow { entry, sequence, retained, ..LogRow::default() };
+    let row = LogRow { entry, sequence, retained, floor, ..LogRow::default() };
     LOG.put(tx, &(collection_id, Reverse(index)), &row);
     Ok(())
 }
 
-/// Evicts an entry if the log is full, and returns the number of entries that are left. Any writer
-/// can import, so an import evicts another import if there is one, and not the entry of an owner.
+/// The entries of a log.
+struct Remaining {
+    count: u64,
+    /// None has a lower index. Searches stop there, because RocksDB would pass every evicted entry
+    /// that it has not compacted yet.
+    floor: Index,
+}
+
+/// Evicts an entry if the log is full. Any writer can import, so an import evicts another import if
+/// there is one, and not the entry of an owner.
 fn make_room_in_log(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
     kind: Kind,
-) -> Result<u64, StateError> {
-    let log = LOG.of(&collection_id);
-    let Some((_, newest)) = log.first(tx)? else { return Ok(0) };
-    let stored = newest.sequence + 1;
-    let count = stored.saturating_sub(prune_deletions(tx, collection_id)?);
+) -> Result<Remaining, StateError> {
+    let Some((_, newest)) = LOG.of(&collection_id).first(tx)? else {
+        return Ok(Remaining { count: 0, floor: 0 });
+    };
+    let stored = Remaining { count: newest.sequence + 1, floor: newest.floor };
+    let Remaining { count, floor } = prune_deletions(tx, collection_id, stored)?;
     if count < LOG_ENTRIES_MAX {
-        return Ok(count);
+        return Ok(Remaining { count, floor });
     }
 
-    let oldest = log.last(tx)?.map(|(Reverse(index), _)| index);
-    let import = if kind == Kind::Import { oldest_import(tx, collection_id)? } else { None };
-    import.or(oldest).map_or(Ok(()), |index| remove_from_log(tx, collection_id, index))?;
-    Ok(count - 1)
+    // Evict one.
+    let oldest = LOG.of(&collection_id).up_to(&Reverse(floor)).last(tx)?;
+    let oldest = oldest.map(|(Reverse(index), _)| index);
+    let import = if kind == Kind::Import { oldest_import(tx, collection_id, floor)? } else { None };
+    if let Some(index) = import.or(oldest) {
+        remove_from_log(tx, collection_id, index)?;
+    }
+    Ok(Remaining { count: count - 1, floor: oldest.unwrap_or(floor) })
 }
 
-/// Removes deletions that can no longer be reverted, and returns their number. Applications delete
-/// ranges routinely, which must neither displace other entries nor use up a quota.
+/// Removes deletions that can no longer be reverted. Applications delete ranges routinely, which must
+/// neither displace other entries nor use up a quota.
 fn prune_deletions(
     tx: &mut Transaction<'_>,
     collection_id: CollectionId,
-) -> Result<u64, StateError> {
+    mut remaining: Remaining,
+) -> Result<Remaining, StateError> {
     let history = tx.layer(tx.descriptor(collection_id)?.layer)?.settings.history();
     let horizon = last_of_age(tx, tx.time(), history)?;
-    let Some(Commit { index, .. }) = horizon else { return Ok(0) };
-    let past = LOG.of(&collection_id).starting_at(&Reverse(index));
-    let past = past.rows(tx).take(PRUNED_ENTRIES_MAX);
+    let Some(Commit { index: horizon, .. }) = horizon.filter(|it| it.index >= remaining.floor)
+    else {
+        return Ok(remaining);
+    };
+    let past =
+        LOG.of(&collection_id).starting_at(&Reverse(horizon)).up_to(&Reverse(remaining.floor));
+    let past = past.rows(tx).take(PRUNED_ENTRIES_MAX).collect::<Result<Vec<_>, _>>()?;
+    let has_seen_all = past.len() < PRUNED_ENTRIES_MAX;
 
-    let mut pruned = 0;
-    for (Reverse(index), row) in past.collect::<Result<Vec<_>, _>>()? {
-        let entry = row.entry.unwrap_or_default();
-        if entry.kind() == Kind::Delete {
+    // They come from the newest to the oldest.
+    let mut oldest_kept = horizon;
+    for (Reverse(index), row) in past {
+        if row.entry.unwrap_or_default().kind() == Kind::Delete {
             LOG.delete(tx, &(collection_id, Reverse(index)));
-            pruned += 1;
+            remaining.count = remaining.count.saturating_sub(1);
+        } else {
+            oldest_kept = index;
         }
     }
-    Ok(pruned)
+    if has_seen_all {
+        remaining.floor = oldest_kept;
+    }
+    Ok(remaining)
 }
 
 fn oldest_import(
     tx: &Transaction<'_>,
     collection_id: CollectionId,
+    floor: Index,
 ) -> Result<Option<Index>, StateError> {
-    let mut log = LOG.of(&collection_id);
+    let mut log = LOG.of(&collection_id).up_to(&Reverse(floor));
     while let Some((Reverse(index), row)) = log.last(tx)? {
         tx.work_bytes.add(row.encoded_len());
         if row.entry.is_some_and(|entry| entry.kind() == Kind::Import) {
