@@ -25,10 +25,10 @@ use ratoon_store::catalog;
 use ratoon_store::change_log::{Changed, changes_from};
 use ratoon_store::error::StateError;
 use ratoon_store::key::{record_key, version_row, versions_of};
-use ratoon_store::read::covers::RangeDeletion;
+use ratoon_store::read::covers::{RangeDeletion, is_indexed};
 use ratoon_store::read::merge_iterator::ScanBudget;
 use ratoon_store::read::read_view::ReadView;
-use ratoon_store::stored::{Layer, LayerRef};
+use ratoon_store::stored::{Change, Layer, LayerRef};
 
 /// Changes between two revisions that a diff looks up individually. If there are more, it scans the
 /// layer.
@@ -140,7 +140,7 @@ impl Search<'_> {
             let layer = catalog::layer(self.view, id)?;
             let versions = Versions::seen_by_only_one(sides);
             if layer.stored.ranges > 0 {
-                deleted.extend(self.deleted_ranges(id, versions)?);
+                deleted.extend(self.deleted_ranges(id, &layer, versions)?);
             }
             // A view's shift is added to the expiry times of the layer's records.
             let [one_shift, other_shift] = sides.map(|side| side.map(|side| side.shift));
@@ -162,9 +162,23 @@ impl Search<'_> {
     fn deleted_ranges(
         &mut self,
         id: LayerId,
+        layer: &Layer,
         versions: Versions,
     ) -> Result<Vec<KeyRange>, StateError> {
         let mut ranges = Vec::new();
+
+        // An indexed layer may have far more deletions than recent changes.
+        if is_indexed(self.view, id)?
+            && let Some(changes) = self.listed_changes(id, layer, versions)?
+        {
+            for Changed { key, change, .. } in changes {
+                if let Change::DeleteRange { end } = change {
+                    ranges.push(KeyRange { start: key, end: end.map(Bytes::from) });
+                }
+            }
+            return Ok(ranges);
+        }
+
         for deletion in RangeDeletion::each(self.view, id) {
             let deletion = deletion?;
             self.found.range_bytes += deletion.cost_bytes();
@@ -183,37 +197,42 @@ impl Search<'_> {
         layer: &Layer,
         versions: Versions,
     ) -> Result<(), StateError> {
-        // The change log is complete only after the layer's first write, and after the trimmed
-        // changes.
-        let listed_after = layer.stored.first_write.max(layer.changes.trimmed_to);
-        let is_listed = versions.after > 0 && versions.after >= listed_after;
-        if is_listed && let Some(keys) = self.changed_keys(id, versions)? {
-            self.found.rows += keys.len();
-            let in_page = keys.into_iter().filter(|key| !key.is_empty() && key >= self.page_start);
+        if let Some(changes) = self.listed_changes(id, layer, versions)? {
+            self.found.rows += changes.len();
+            let keys = changes.into_iter().map(|changed| changed.key);
+            let in_page = keys.filter(|key| !key.is_empty() && key >= self.page_start);
             self.found.keys.extend(in_page);
             return Ok(());
         }
         self.scan(id, &[KeyRange::everything()], versions)
     }
 
-    /// The keys in the layer's change log, or None if there are too many.
-    fn changed_keys(
+    /// These versions in the layer's change log. None if it lacks some, or if there are too many.
+    fn listed_changes(
         &self,
         id: LayerId,
+        layer: &Layer,
         versions: Versions,
-    ) -> Result<Option<Vec<Bytes>>, StateError> {
-        let mut keys = Vec::new();
-        for row in changes_from(self.view, id, versions.after + 1, Bytes::new()) {
-            let Changed { version, key, .. } = row?;
-            if version > versions.up_to {
+    ) -> Result<Option<Vec<Changed>>, StateError> {
+        // The change log is complete only after the layer's first write, and after the trimmed
+        // changes.
+        let listed_after = layer.stored.first_write.max(layer.changes.trimmed_to);
+        if versions.after == 0 || versions.after < listed_after {
+            return Ok(None);
+        }
+
+        let mut changes = Vec::new();
+        for changed in changes_from(self.view, id, versions.after + 1, Bytes::new()) {
+            let changed = changed?;
+            if changed.version > versions.up_to {
                 break;
             }
-            if keys.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) {
+            if changes.len() >= DIFF_CHANGES_MAX.min(4 * self.budget.rows) {
                 return Ok(None);
             }
-            keys.push(key);
+            changes.push(changed);
         }
-        Ok(Some(keys))
+        Ok(Some(changes))
     }
 
     /// Adds the keys in `ranges` that have one of these versions. The ranges are sorted, and may overlap.
