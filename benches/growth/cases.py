@@ -131,10 +131,11 @@ class Node:
         rows = "".join(json.dumps({"id": key}) + "\n" for key in self.keys()).encode()
 
         def load() -> None:
-            run("import", "-", f"import-{next(self.numbers)}", "--create", "--key=id", "--format=jsonl", stdin=rows)
+            run("import", "-", f"import-{next(self.numbers)}", "--create", "--key=id", "--format=lines", stdin=rows)
 
         yield Case("plain", "count", self.command_line, partial(run, "scan", "plain", "--count"), result_grows=True)
-        yield Case("plain", "export", self.command_line, partial(run, "export", "plain"), result_grows=True)
+        export = partial(run, "export", "plain", "-", "--format=jsonl")
+        yield Case("plain", "export", self.command_line, export, result_grows=True)
         yield Case("plain", "import", self.command_line, load, result_grows=True)
 
         for name in self.patterns():
