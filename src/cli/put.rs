@@ -154,7 +154,7 @@ async fn put_file(
     };
     let patient = context.patient(&client);
     let mut file = patient.upload_file(&target.collection.namespace, attributes, content).await?;
-    file.modified_unix_ms = patient.describe_collection(&target.collection).await?.now_unix_ms;
+    file.modified_unix_ms = patient.describe_without_recount(&target.collection).await?.now_unix_ms;
 
     let write = arguments.write(file.put())?;
     let written = patient.write([write.clone()]).await?;

@@ -103,7 +103,7 @@ pub fn is_final(kept: Duration) -> bool {
 }
 
 pub async fn history(client: &Client, name: &CollectionName) -> Result<Duration, Failure> {
-    let collection = client.describe_collection(name).await?.collection.unwrap_or_default();
+    let collection = client.describe_without_recount(name).await?.collection.unwrap_or_default();
     Ok(Duration::from_millis(collection.history_ms()))
 }
 

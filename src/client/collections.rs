@@ -103,7 +103,22 @@ impl Client {
         collection: &CollectionName,
     ) -> Result<v1::DescribeCollectionResponse, Failure> {
         let collection = Some(collection.into());
-        self.call(v1::DescribeCollectionRequest { collection, consistency: None }).await
+        self.call(v1::DescribeCollectionRequest { collection, ..Default::default() }).await
+    }
+
+    /// Like [`describe_collection`](Self::describe_collection), but the node reads no record, so the
+    /// counts may be inexact.
+    pub async fn describe_without_recount(
+        &self,
+        collection: &CollectionName,
+    ) -> Result<v1::DescribeCollectionResponse, Failure> {
+        let collection = Some(collection.into());
+        self.call(v1::DescribeCollectionRequest {
+            collection,
+            consistency: None,
+            skip_recount: true,
+        })
+        .await
     }
 
     /// Creates a collection that starts with the records of another one at a given revision. This

@@ -176,6 +176,8 @@ fn a_collection_can_be_renamed_truncated_dropped_and_restored() {
         let described = described.collection.expect("it is described");
         assert_eq!(described.settings.expect("it has settings").history_ms, Some(60_000));
         assert_eq!((described.records, described.inexact), (2, false), "a range was deleted");
+        let quick = leader.describe_without_recount(&new).await.expect("it exists");
+        assert!(quick.collection.expect("it is described").inexact);
         follower.delete_all(&new).await.expect("it is truncated");
         assert_eq!(records(&leader, "default/new", Revision::Now).await, "");
 

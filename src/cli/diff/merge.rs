@@ -163,7 +163,7 @@ impl MergeArguments {
 async fn source_of(client: &Client, clone: &Named) -> Result<Option<String>, Failure> {
     match clone {
         Named::Collection(name) => {
-            let collection = client.describe_collection(name).await?.collection;
+            let collection = client.describe_without_recount(name).await?.collection;
             let source = collection.and_then(|collection| collection.origin?.name);
             Ok(source.map(|source| full_name(Some(&source))))
         }

@@ -137,7 +137,7 @@ impl Collections for Services {
                 &cursor,
                 |namespace| client.has(namespace, Permission::Read),
             )?;
-            read::recount(state.view.as_ref(), &mut page.collections)?;
+            read::recount(state.view.as_ref(), &mut page.collections, true)?;
             page.collections.iter_mut().for_each(|collection| conceal(client, collection));
             Ok(page)
         };
@@ -153,7 +153,7 @@ impl Collections for Services {
         let name = readable(&client, request.collection)?;
         let reading = move |state: &StateView, client: &RegisteredClient| {
             let mut found = read::details(state.view.as_ref(), &name)?;
-            read::recount(state.view.as_ref(), &mut found.collection)?;
+            read::recount(state.view.as_ref(), &mut found.collection, !request.skip_recount)?;
             found.watches =
                 watches::list_slots_of(&*state.view, &name, state.now, &state.contacts)?;
             found.collection.iter_mut().for_each(|collection| conceal(client, collection));

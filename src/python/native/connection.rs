@@ -95,7 +95,7 @@ async fn directed(
     let Some(target) = options.target.clone() else { return Ok((from, options)) };
     let source = match target.collection() {
         Some(name) => {
-            let collection = client.describe_collection(&name).await?.collection;
+            let collection = client.describe_without_recount(&name).await?.collection;
             collection.and_then(|it| it.origin?.name).map(|source| source.to_string())
         }
         None => {
@@ -352,7 +352,7 @@ impl Connection {
     ) -> Call {
         self.call_on(collection, move |client, name| async move {
             // A wrong name must fail before the upload.
-            let now_unix_ms = client.describe_collection(&name).await?.now_unix_ms;
+            let now_unix_ms = client.describe_without_recount(&name).await?.now_unix_ms;
             let attributes =
                 File { content_type, metadata, modified_unix_ms: now_unix_ms, ..File::default() };
             Ok(Writer::start(client, name.namespace, attributes))

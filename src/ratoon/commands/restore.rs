@@ -179,7 +179,7 @@ async fn require_same_tags(
     view: &dyn View,
     [source, copy, target]: [&CollectionName; 3],
 ) -> Result<(), Failure> {
-    let id = match client.describe_collection(target).await {
+    let id = match client.describe_without_recount(target).await {
         Err(Failure { code: Code::CollectionNotFound | Code::NamespaceNotFound, .. }) => {
             return Ok(());
         }
@@ -347,7 +347,7 @@ impl Sender<'_> {
         revision: &Revision,
     ) -> Result<(), Failure> {
         // Whatever an earlier attempt has left in the copy is compared, and replaced if it differs.
-        let overwrite = match self.client.describe_collection(copy).await {
+        let overwrite = match self.client.describe_without_recount(copy).await {
             Err(failure) if failure.code == Code::CollectionNotFound => 0,
             found => found?.collection.unwrap_or_default().collection_id,
         };

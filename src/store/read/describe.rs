@@ -72,12 +72,14 @@ pub fn describe(view: &dyn View, name: &CollectionName) -> Result<v1::Collection
 }
 
 /// Counts the records of the collections whose stored counts are not reliable or omit files, as far as a
-/// fixed budget reaches. The others are marked as inexact, or get no `content_bytes`.
+/// budget reaches. The others are marked as inexact, or get no `content_bytes`.
 pub fn recount<'a>(
     view: &dyn View,
     collections: impl IntoIterator<Item = &'a mut v1::Collection>,
+    may_read_records: bool,
 ) -> Result<(), StateError> {
-    let mut budget = RECOUNT_BUDGET;
+    let mut budget =
+        if may_read_records { RECOUNT_BUDGET } else { ScanBudget { rows: 0, bytes: 0 } };
     let Applied { index, time, .. } = APPLIED.read(view)?;
     for collection in collections {
         let id = catalog::newest_descriptor(view, CollectionId(collection.collection_id))?.layer;

@@ -139,7 +139,7 @@ fn a_recount_leaves_out_deleted_ranges_and_expired_records() {
     replica.write(vec![put("a", "1"), put("b", "2"), put("c", "3")]).unwrap();
     let counted = |replica: &Replica| {
         let mut found = read::describe(&replica.view(), &collection("c")).unwrap();
-        read::recount(&replica.view(), [&mut found]).unwrap();
+        read::recount(&replica.view(), [&mut found], true).unwrap();
         (found.records, found.inexact)
     };
     replica.run(expiring("c", "d", 5)).unwrap();

@@ -218,7 +218,7 @@ async fn check_collections(api: &Api) {
     let result = collections.drop_collection(request).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
     let request =
-        v1::DescribeCollectionRequest { collection: name("lab", "no"), consistency: None };
+        v1::DescribeCollectionRequest { collection: name("lab", "no"), ..Default::default() };
     let result = collections.describe_collection(request).await;
     refused("an unknown collection", Code::CollectionNotFound, result);
     let request = v1::ListCollectionsRequest { namespace: "L".to_owned(), ..Default::default() };
