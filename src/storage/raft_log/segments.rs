@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub struct Segment {
     bytes: AtomicU64,
     /// The offset of its last write in this run; at first 0.
     last_write_at: AtomicU64,
+    /// Whether a write has found the file truncated. It has its full length again afterwards.
+    has_hole: AtomicBool,
     marks: Mutex<Option<Marks>>,
 }
 
@@ -64,6 +66,7 @@ impl Segment {
             file,
             bytes: bytes.into(),
             last_write_at: 0.into(),
+            has_hole: false.into(),
             marks: Mutex::new(marks),
         })
     }
@@ -79,6 +82,10 @@ impl Segment {
     /// Appends a write, but does not sync it. After an error, the file is as it was.
     pub fn append(&self, header: &WriteHeader, entries: &[&LogEntry]) -> Result<u64, StorageError> {
         let begin = self.bytes();
+        if self.file.metadata().is_ok_and(|file| file.len() < begin) {
+            self.has_hole.store(true, Ordering::Release);
+        }
+
         let (bytes, offsets) = encode_write(self.name, begin, header, entries);
         if let Err(error) = self.file.write_all_at(&bytes, begin) {
             self.file.set_len(begin).map_err(|error| self.failed(error))?;
@@ -184,7 +191,8 @@ impl Segment {
             named => named.map_err(StorageError::io_at("reading", &self.path))?.ino() == open.ino(),
         };
         let header = self.read(write_at..write_at + HEADER_FRAME_BYTES as u64)?;
-        Ok(is_named && open.len() >= bytes && is_header(self.name, write_at, &header))
+        let is_whole = open.len() >= bytes && !self.has_hole.load(Ordering::Acquire);
+        Ok(is_named && is_whole && is_header(self.name, write_at, &header))
     }
 
     pub fn corrupt(&self, cause: impl ToString) -> StorageError {

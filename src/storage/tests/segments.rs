@@ -182,6 +182,16 @@ fn any_segment_that_is_missing_or_shorter_is_detected_by_a_start_and_by_the_runn
 }
 
 #[test]
+fn a_truncation_is_found_although_a_write_has_restored_the_length() {
+    let (files, log) = Files::with(0);
+    assert_eq!(log.find_lost_file().unwrap(), None);
+    log.write(&[entries(1, 1, 1, 100)]).unwrap();
+    change(&files.segments()[0], |bytes| bytes.truncate(bytes.len() - 50));
+    log.write(&[entries(2, 2, 1, 100)]).unwrap();
+    assert!(log.find_lost_file().unwrap().is_some());
+}
+
+#[test]
 fn a_log_without_any_witness_does_not_open() {
     let (files, _) = Files::with(3);
     files.revert_witness();

@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-# A pattern stands for its largest file.
+# A pattern stands for its largest file. Of the Raft log, these are the first segment and one of the others.
 KINDS = {
-    "wal": ["raft/0000000002-*.log"],
-    "log_segment": ["raft/0000000001-*.log"],
+    "wal": ["raft/?????????[!1]-*.log"],
+    "log_segment": ["raft/?????????1-*.log"],
     "witness": ["raft/WITNESS"],
     "outer_witness": ["raft.witness"],
     "state_table": ["state/[0-9]*/*.sst"],

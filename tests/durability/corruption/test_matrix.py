@@ -194,9 +194,10 @@ def records_before_the_corruption(scene: Scene, cell: Cell) -> set[str]:
         return set(scene.records)
     # The end of the last entry that is found may lie after the corruption.
     wal = b"".join(path.read_bytes() for path in matching(scene.victim.data, KINDS["wal"][0]))
-    if cell.corruptions["wal"] == "flipped":
-        wal = wal[: len(wal) // 2 - 1000]
     elsewhere = set(scene.saved_records) if cell.is_running else scene.flushed
+    if cell.corruptions["wal"] == "flipped":
+        # A restart continues the segment, so the bit may be in an entry from before it.
+        wal, elsewhere = wal[: len(wal) // 2 - 1000], scene.flushed
     logged = [key for key in scene.records if key not in elsewhere]
     return elsewhere | set(itertools.takewhile(lambda key: scene.records[key] in wal[:-100], logged))
 
