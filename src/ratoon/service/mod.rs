@@ -285,7 +285,7 @@ pub async fn join(config: &Config, token: &JoinToken) -> Result<NodeId, Failure>
 
     // A sponsor that cannot read its state reports 0.
     let level = answer.feature_level.max(Release::THIS.levels.lowest);
-    data.set_feature_level(level).map_err(of_storage)?;
+    data.raise_feature_level(level).map_err(of_storage)?;
 
     // Write the identity last: it marks the directory as a node's.
     identity.create(&data.identity()).map_err(of_net)?;
