@@ -75,22 +75,28 @@ impl Upgrade<'_> {
         for number in order {
             self.restart(number, program.to_owned()).await?;
             self.write_file().await?;
-            let cluster = &mut *self.cluster;
-            let fault = membership::inject_fault(cluster, number)?;
-            cluster.sleep_between(1_000, 4_000).await?;
-            cluster.end_and_recover(fault).await?;
-            cluster.compare_digests().await?;
+            self.survive_fault(number).await?;
         }
         self.read_files().await
     }
 
-    /// Replaces each node with a new one that runs this binary.
+    /// Replaces each node with a new one that runs this binary. A fault follows each of the two steps.
     async fn replace_all(&mut self, program: &Path) -> Result<()> {
         for number in self.cluster.numbers() {
-            self.join(program).await?;
+            let successor = self.join(program).await?;
+            self.survive_fault(successor).await?;
             self.cluster.remove(number).await?;
+            self.survive_fault(successor).await?;
         }
         Ok(())
+    }
+
+    async fn survive_fault(&mut self, number: NodeNumber) -> Result<()> {
+        let cluster = &mut *self.cluster;
+        let fault = membership::inject_fault(cluster, number)?;
+        cluster.sleep_between(1_000, 4_000).await?;
+        cluster.end_and_recover(fault).await?;
+        cluster.compare_digests().await
     }
 
     /// Restarts a node with another binary. After a kill, the node applies again what the other
