@@ -316,14 +316,15 @@ impl HistoryReader<'_> {
                 break;
             }
             let mut next = None;
-            if let Some((row, value)) = cursor.entry().filter(|(row, _)| row.starts_with(&versions))
-            {
+            if let Some(row) = cursor.key().filter(|row| row.starts_with(&versions)) {
                 let (_, version) = split_version(row)?;
                 if Some(version) == layer.hidden {
                     cursor.next();
                     continue;
                 }
-                next = (version >= lowest).then_some((version, value));
+                if version >= lowest {
+                    next = Some((version, cursor.require_entry()?.1));
+                }
             }
             let newest = next.map_or(0, |(version, _)| version);
             let (index, change) = match range_deletions.next_if(|index| *index > newest) {
