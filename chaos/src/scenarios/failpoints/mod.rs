@@ -41,7 +41,8 @@ pub async fn run(stage: &Stage<'_>) -> Result<Vec<Check>> {
     let mut rig = None;
     for (number, (scenario, fault)) in selected.iter().enumerate() {
         let began = Instant::now();
-        let directory = stage.directory.join(format!("{number}-{fault}"));
+        // The path of a backup in it must not look like a URL.
+        let directory = stage.directory.join(format!("{number}-{}", fault.replace(':', "-")));
         std::fs::create_dir(&directory)?;
         let result = trigger(&mut rig, &program, &directory, *scenario, fault).await;
 
