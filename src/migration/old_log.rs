@@ -57,12 +57,13 @@ pub fn convert(
         let Some((key, value)) = rows.item().filter(|(key, _)| key.starts_with(b"e")) else {
             break;
         };
-        let payload = frame::decode(FORMAT, &entry_key(index), value)
-            .ok()
-            .filter(|_| key == entry_key(index));
-        let (term, data) = payload
-            .and_then(<[u8]>::split_first_chunk)
-            .ok_or_else(|| corrupt(format!("entry {index} is unreadable")))?;
+        let payload = match frame::decode(FORMAT, &entry_key(index), value) {
+            Ok(payload) if key == entry_key(index) => payload,
+            _ => &[],
+        };
+        let Some((term, data)) = payload.split_first_chunk() else {
+            return Err(corrupt(format!("entry {index} is unreadable")));
+        };
         write.entries.push(LogEntry {
             index,
             term: Term(u64::from_le_bytes(*term)),

@@ -366,7 +366,7 @@ impl StateDb {
             cached: Arc::default(),
         };
 
-        // Whoever loads the state reports an unreadable row.
+        // A read error can be ignored here: `State::load` reads the same row, and reports it.
         let inner = &state.inner;
         let mut once = ReadOptions::default();
         once.fill_cache(false);

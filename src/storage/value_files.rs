@@ -37,6 +37,8 @@ pub fn list(database: &DB) -> Result<Vec<ValueFile>, rocksdb::Error> {
     Ok(text.unwrap_or_default().lines().filter_map(parse).collect())
 }
 
+/// None for the other lines of that text, which describe table files. RocksDB prints these numbers
+/// from integers, and the tests of the values fail if it changes the format.
 fn parse(line: &str) -> Option<ValueFile> {
     let field =
         |name: &str| line.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();

@@ -153,7 +153,7 @@ impl RaftLog {
         Ok((log, bounds.hard_state))
     }
 
-    /// Says what is wrong with a segment, which only `replace::rewrite` can mend; `None` if nothing is.
+    /// Says what is wrong with a segment, which only `replace::rewrite` repairs; `None` if nothing is.
     pub fn find_lost_file(&self) -> Result<Option<String>, StorageError> {
         let (_, segments) = self.inner.content();
         let newest = segments.newest();

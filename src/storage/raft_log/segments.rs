@@ -1,7 +1,7 @@
 //! The open segment files of a Raft log, and reads of their entries.
 //!
 //! A segment only grows, and stays open after it is deleted. So readers need no lock against the
-//! writer. The offsets in a segment of an earlier run are found when it is first read.
+//! writer. A segment from before the node started is indexed when it is first read.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
